@@ -1,5 +1,7 @@
 """Responses about a hospital's patient index: MRNs ("numbers"), names, and unclaimed charts ("files")."""
 
+from typing import Literal
+
 import msgspec
 from msgspec import UNSET, Struct
 
@@ -22,6 +24,16 @@ class MatchingPatient(Struct, kw_only=True):
     patient: Did
 
 
+MergeRelation = Literal["replaced-by", "replaces", "seealso"]
+
+
+class MergedPatient(Struct, frozen=True, kw_only=True):
+    """The ``id`` of another chart of the same person at this member, and its ``type`` in FHIR's ``Patient.link``."""
+
+    id: str
+    type: MergeRelation
+
+
 class PatientIdentifiers(Struct, kw_only=True):
     """A patient's DID, their ``id`` in this member's FHIR server, and their MRNs.
 
@@ -34,6 +46,7 @@ class PatientIdentifiers(Struct, kw_only=True):
     numbers: list[str]
     shown_did: Omittable[Did] = UNSET
     is_matched: Omittable[bool] = UNSET
+    merged: Omittable[list[MergedPatient]] = UNSET
 
 
 class NumberMove(Struct, kw_only=True):
@@ -93,7 +106,10 @@ class PatientMatch(Struct, kw_only=True):
     identified_as: Omittable[str] = UNSET
     """In such a search: the name is a placeholder, and the chart is merged with that of this MRN."""
     merged_with: Omittable[list[str]] = UNSET
-    """In a search: the MRNs of the other results that this hospital has merged with this one. They are one person."""
+    """In a search: the MRNs of the other results that this hospital has merged with this one. They are one person.
+
+    The only result has the MRNs of all charts that are merged with it.
+    """
 
 
 class PatientDeath(Struct, kw_only=True):
@@ -112,6 +128,13 @@ class PatientContact(Struct):
     relationship: str
 
 
+class MergedRegistration(Struct, kw_only=True):
+    """An MRN that this hospital has merged with the patient's, and its ``name`` if it has a chart of its own."""
+
+    number: str
+    name: str | None
+
+
 class PatientMatches(Struct, kw_only=True):
     """The patients that were found, and the hospitals that did not answer. The rest comes with the details."""
 
@@ -119,6 +142,7 @@ class PatientMatches(Struct, kw_only=True):
     unanswered: list[str]
     deaths: Omittable[list[PatientDeath]] = UNSET
     contacts: Omittable[list[PatientContact]] = UNSET
+    merged: Omittable[list[MergedRegistration]] = UNSET
     visit_ended: Omittable[str] = UNSET
     """The day on which the one patient's last visit ended, if it no longer lets the clinician read."""
     cannot_answer: Omittable[bool] = UNSET

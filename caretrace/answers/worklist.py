@@ -31,7 +31,8 @@ class WorklistTask(Struct, kw_only=True):
     The ``kind`` is ``match``, ``duplicate``, ``merge``, ``move``, ``not_moved``, ``overlay``, ``link``, ``unmerge``,
     ``message``, ``account`` or ``lost_mrn``. One chart's list also has the decided ones: ``matched`` and ``separated``.
     ``agrees`` and ``differs`` name traits. ``records`` were withdrawn, and must be sent again. ``decisions`` are the
-    possible ones, of ``same``, ``different`` and ``done``.
+    possible ones, of ``same``, ``different`` and ``done``. A ``match`` is ``outdated`` if it rested on details that
+    have changed since. The decision ``end`` ends that link, and lets the charts match again if they come to fit.
 
     The kinds ``silent_stay`` and, in one chart's list, ``closed_visit`` ask whether ``first`` is in the hospital's
     care. Their decisions are ``staying`` and ``left``.
@@ -61,6 +62,7 @@ class WorklistTask(Struct, kw_only=True):
     code: Omittable[str] = UNSET
     unassigned: Omittable[list[UnassignedRecord]] = UNSET
     source: Omittable[str] = UNSET
+    outdated: Omittable[bool] = UNSET
 
 
 class Worklist(Struct, kw_only=True):

@@ -57,6 +57,10 @@ _QUESTIONS = {
     "merged_protection": "The protection of this merged MRN closes the chart. Once the EHR has ended it for the "
     "current MRN, you can end it here, if the merge is right.",
 }
+_OUTDATED_MATCH = (
+    "The link with another hospital's chart rested on details that have changed since, and no longer fit. "
+    "--end ends it. If the details are wrong now, correct them in the EHR instead."
+)
 _TRAITS = ("hospital", "MRN", "name", "born", "sex", "address")
 
 
@@ -70,7 +74,9 @@ _TRAITS = ("hospital", "MRN", "name", "born", "sex", "address")
 )
 @click.option("--left", metavar="TASK", help="End the stay of a patient who has left.")
 @click.option(
-    "--end", metavar="TASK", help="End an opt-out; with --patient, a wrong death or a merged MRN's restriction."
+    "--end",
+    metavar="TASK",
+    help="End an opt-out or an outdated link; with --patient, a wrong death or a merged MRN's restriction.",
 )
 @click.option("--of-second", metavar="RECORD", multiple=True, help="With --done: this record is the second person's.")
 @with_read_only_session
@@ -130,17 +136,20 @@ def _rival_key(task: WorklistTask) -> tuple[str | None, str] | None:
 
 
 def _format_task(task: WorklistTask, chart: str, all_tasks: list[WorklistTask]) -> str:
-    lines = [f"{task.task}  {_QUESTIONS.get(task.kind, task.kind)}"]
+    question = _OUTDATED_MATCH if task.outdated else _QUESTIONS.get(task.kind, task.kind)
+    lines = [f"{task.task}  {question}"]
     key = _rival_key(task)
     if key and sum(_rival_key(other) == key for other in all_tasks) > 1:
         lines.append(f"Several patients of {key[1]} fit. Ask for the national identifier, and enter it in the EHR.")
-    if task.second:
+    if task.second and (task.second.name or not task.outdated):
         rows = [[*row] for row in zip(_TRAITS, _column_of(task.first), _column_of(task.second), strict=True)]
         lines.append(format_table(["", "FIRST", "SECOND"], rows, ""))
     elif task.first.number:
         lines.append(format_table([each.upper() for each in _TRAITS], [_column_of(task.first)], ""))
     else:
         lines.append(f"patient: {task.first.patient}")
+    if task.second and task.outdated:
+        lines.append(f"linked with: a chart at {printable(task.second.member)}")
     lists = {"agrees": task.agrees, "differs": task.differs, "records": task.records}
     lines += [f"{name}: {', '.join(values)}" for name, values in lists.items() if values]
     lines += [f"code: {task.code}"] if task.code else []

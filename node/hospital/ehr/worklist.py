@@ -92,6 +92,7 @@ class _Task:
     code: str = ""
     source: str = ""
     unassigned: tuple[bytes, ...] = ()
+    is_outdated: bool = False
     actions: Mapping[Decision, Callable[[], Awaitable[object]]]
 
 
@@ -169,6 +170,7 @@ class IdentityReviewWorklist:
                     code=task.code or UNSET,
                     source=task.source or UNSET,
                     unassigned=[*map(self._show_record, task.unassigned)] or UNSET,
+                    outdated=task.is_outdated or UNSET,
                 )
             )
         return Worklist(tasks=shown, total=len(tasks))
@@ -455,6 +457,10 @@ class IdentityReviewWorklist:
             kind = "matched"
         decide = partial(self._index.link_charts, chart, link.chart, by=by)
         actions: dict[Decision, Callable[[], Awaitable[object]]] = {}
+        # The other hospital tells neither traits nor a name once nothing fits, so the desk has nothing to compare.
+        is_outdated = kind == "match" and not link.traits
+        if is_outdated:
+            actions["end"] = partial(decide, "ended")
         if kind == "move":
             actions["same"] = partial(self._move_records, link.chart, chart, first.mrn, by)
         # Each of two keys keeps control of its chart, so only the operator's move of the MRN joins them.
@@ -465,7 +471,8 @@ class IdentityReviewWorklist:
         # A duplicate without an MRN has lost it in a move that was interrupted, and must be finished.
         elif kind not in ("move", "separated"):
             actions["different"] = partial(decide, "distinct")
-        return _Task(kind=kind, first=first, second=second, traits=dict(link.traits), actions=actions)
+        traits = dict(link.traits)
+        return _Task(kind=kind, first=first, second=second, traits=traits, is_outdated=is_outdated, actions=actions)
 
     async def _confirm_match(self, chart: bytes, other: bytes, by: str) -> None:
         for rival in (await in_thread(self._index.relations.relations, other)).matched:

@@ -12,6 +12,7 @@
 | ``patient_details`` | tells who a chart's patient is. Both ask other hospitals by ``name_requests`` |
 | ``unclaimed`` | registers patients who have no key, and stores their objections |
 | ``protections`` | stores which patients the EHR protects, and whose data was erased |
+| ``merged_charts`` | tells which of two merged charts the EHR still uses |
 | ``ehr_opt_outs``, ``opt_out_rules`` | store a patient's choices in the EHR, and decide which refusals hold |
 | ``partial_refusals`` | stores the refusals in the EHR that the desk must read |
 | ``linked_charts`` | stores a person's other charts, which ``possible_matches`` and ``links`` find |

@@ -158,6 +158,10 @@ class DemographicsStore:
         """Return the MRN that people see: the one that the EHR uses now."""
         return self._mrn_index.current_mrn(patient.number) if len(patient.mrns) > 1 else patient.number
 
+    def retired_mrns(self, patient: PatientWithDemographics) -> list[str]:
+        """Return the MRNs of a chart that a merge or a renumbering has replaced."""
+        return [mrn for mrn in patient.mrns if len(patient.mrns) > 1 and self._mrn_index.current_mrn(mrn) != mrn]
+
     def by_typed_mrn(self, typed: str) -> list[PatientWithDemographics]:
         """Return the patients with an MRN. It needs no system; case, separators and leading zeros do not count."""
         return self._patients([typed] if "|" in typed else self._with_value(typed))

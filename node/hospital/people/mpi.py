@@ -66,6 +66,7 @@ class MrnState(Struct, frozen=True, kw_only=True, omit_defaults=True):
         has_death_copy: the death in the demographics was copied from statements.
         alive_s: the event time at which each source has last said that the patient is alive.
         merged_with: the MRNs with which the EHR has merged this one, if no chart joins them.
+        replaced_by: the survivor of this MRN's last merge, if both have a chart. It is only for display.
         is_reported: the EHR has described this person before.
         updated_s, linked_s: the event time of the newest update, and of the newest merge or unlink with each MRN.
     """
@@ -80,6 +81,7 @@ class MrnState(Struct, frozen=True, kw_only=True, omit_defaults=True):
     has_death_copy: bool = False
     alive_s: dict[str, int] = {}
     merged_with: frozenset[str] = frozenset()
+    replaced_by: str = ""
 
 
 class MpiEntry(Struct, frozen=True, kw_only=True):
@@ -460,7 +462,13 @@ def _relate_mrns(survivor: MpiEntry, duplicate: MpiEntry, event: MrnRelationRepo
     )
     if event.how == "unlink":
         both = {survivor.mrn, duplicate.mrn}
-        entries = tuple(each.changed(merged_with=each.state.merged_with - both) for each in (survivor, duplicate))
+        entries = tuple(
+            each.changed(
+                merged_with=each.state.merged_with - both,
+                replaced_by="" if each.state.replaced_by in both else each.state.replaced_by,
+            )
+            for each in (survivor, duplicate)
+        )
         return MpiTransition(entries, (UnmergeMrns(survivor.mrn, duplicate.mrn, event.misfits),))
     traits = compare_traits(survivor.state.baseline, duplicate.state.baseline)
     if event.how == "link" and not (traits.get("given name") and traits.get("birth date") and all(traits.values())):
@@ -470,12 +478,11 @@ def _relate_mrns(survivor: MpiEntry, duplicate: MpiEntry, event: MrnRelationRepo
             apply_mpi_event({survivor.mrn: survivor}, review) if survivor.chart or duplicate.chart else MpiTransition()
         )
     has_two_ids = traits.get("national identifier") is False
-    return _merge_entries(survivor, duplicate, is_renumbering=event.how == "renumber", has_two_ids=has_two_ids)
+    return _merge_entries(survivor, duplicate, event.how, has_two_ids=has_two_ids)
 
 
-def _merge_entries(
-    survivor: MpiEntry, duplicate: MpiEntry, *, is_renumbering: bool, has_two_ids: bool
-) -> MpiTransition:
+def _merge_entries(survivor: MpiEntry, duplicate: MpiEntry, how: str, *, has_two_ids: bool) -> MpiTransition:
+    is_renumbering = how == "renumber"
     effects: list[IndexEffect] = [CopyRestrictions(duplicate.mrn, survivor.mrn, not is_renumbering)]
     stays_without_chart = not duplicate.chart and (is_renumbering or not survivor.chart)
     if stays_without_chart and not has_two_ids:
@@ -493,6 +500,9 @@ def _merge_entries(
     elif survivor.chart and duplicate.chart and survivor.chart != duplicate.chart:
         needs_review = is_renumbering or has_two_ids or duplicate.has_key
         effects += [LinkCharts(duplicate.chart, survivor.chart, "possible" if needs_review else "match")]
+        if how != "link":  # After a link, the EHR goes on using both MRNs.
+            survivor = survivor.changed(replaced_by="")
+            duplicate = duplicate.changed(replaced_by=survivor.mrn)
     elif is_renumbering and duplicate.chart:
         # The chart has both MRNs: the EHR may have taken a renumbering back.
         effects += [AttachMrn(duplicate.chart, survivor.mrn, duplicate.mrn, "renumbered")]

@@ -40,7 +40,8 @@ def _with_renamed_mrns(state: MrnState, merger: Merger) -> MrnState:
         return frozenset(map(merger.renamed, mrns))
 
     deaths = (replace(each, retracted_under=renamed(each.retracted_under)) for each in state.deaths)
-    return replace(state, deaths=tuple(deaths), merged_with=renamed(state.merged_with))
+    replaced_by = state.replaced_by and merger.renamed(state.replaced_by)
+    return replace(state, deaths=tuple(deaths), merged_with=renamed(state.merged_with), replaced_by=replaced_by)
 
 
 MRN_STATES = ValueFamily(

@@ -55,7 +55,7 @@ class PatientDetails:
     """Reads this hospital's demographics, asks other hospitals for theirs, and answers them."""
 
     identified_as = RequiredHook[Callable[[PatientWithDemographics], PatientWithDemographics | None]]()
-    """Returns the named patient with whom a placeholder's chart is merged. It blocks."""
+    """Returns the survivor of a merged chart, or the named patient with whom a placeholder is merged. It blocks."""
 
     def __init__(
         self, context: MemberContext, search: PatientSearch, rights_of: RightsLoader, deaths: DeathRegister
@@ -151,7 +151,7 @@ class PatientDetails:
         return [replace(each, sex=sex, number=mrn) for each, (sex, mrn) in told]
 
     def own_patient(self, chart: bytes, who: bytes | None) -> PatientWithDemographics | None:
-        """Return a chart's patient. A merged placeholder has her name if a clinician may learn that. This blocks."""
+        """Return a chart's patient. A merged one has her present name if a clinician may learn that. This blocks."""
         known = self._names.by_did(chart)
         if who is None or known is None or not known.person.name:
             return known
@@ -159,6 +159,14 @@ class PatientDetails:
         if named and named.did and self._rights_of(who, named.did).may_learn_identity:
             return named._replace(did=chart)
         return known
+
+    def other_registrations(self, charts: Iterable[bytes], who: bytes, shown_mrn: str | None) -> dict[str, str]:
+        """Return the further MRNs of merged charts, with the names that a clinician may learn. This blocks."""
+        found = dict[str, str]()
+        for known in filter(None, map(self._names.by_did, self._treated(who, charts))):
+            found |= dict.fromkeys(self._names.retired_mrns(known), "")
+            found[self._names.shown_mrn(known)] = known.person.name
+        return {mrn: found[mrn] for mrn in sorted(found) if mrn != shown_mrn and not is_government_id(mrn)}
 
     def _own(self, patients: Iterable[bytes], who: bytes | None) -> list[MatchedPatient]:
         known = (self.own_patient(each, who) for each in patients)

@@ -18,6 +18,8 @@ from caretrace.answers.patient_names import (
     ForgottenName,
     IdentifierSystems,
     MatchingPatient,
+    MergedPatient,
+    MergedRegistration,
     MoveProgress,
     NumberComparison,
     NumberHistory,
@@ -226,7 +228,20 @@ class MrnRoutes:
         if not is_matched:
             return found
         is_service_client = not getattr(request.scope.get("login"), "subject", "")
-        return replace(found, shown_did=encode_did(shown) if shown else UNSET, is_matched=is_service_client or UNSET)
+        return replace(
+            found,
+            shown_did=encode_did(shown) if shown else UNSET,
+            is_matched=is_service_client or UNSET,
+            merged=await self._merged_with(known.did) or UNSET,
+        )
+
+    async def _merged_with(self, chart: bytes) -> list[MergedPatient]:
+        index = self._services.ehr.index
+        merged = []
+        for other, relation in await index.store.lookups.get(index.merged_charts, chart):
+            if known := await self._services.mrn_index.find_patient(did=other):
+                merged.append(MergedPatient(id=known.id, type=relation))
+        return merged
 
     def _read_links(self, chart: bytes) -> tuple[bool, bool, bytes | None]:
         """Return whether a chart is on hold, whether it has a match, and the DID that its patient has shown."""
@@ -609,7 +624,7 @@ class PatientNameRoutes:
                 if match.did:
                     is_held = await in_thread(self._services.ehr.index.store.is_held, match.did, reads_only=True)
                     patient.held = is_held or UNSET
-        if len(found) > 1:
+        if found:
             merges = await in_thread(self._merges_among, found, reads_only=True)
             for patient, mrns in zip(shown, merges, strict=True):
                 patient.merged_with = mrns or UNSET
@@ -617,9 +632,13 @@ class PatientNameRoutes:
 
     def _merges_among(self, found: Sequence[MatchedPatient]) -> list[list[str]]:
         """Return for each match the MRNs of the others that this hospital has merged with it. This blocks."""
+        names = self._search.names
         # Only this hospital's matches have an MRN.
         mrns = {each.did: each.number for each in found if each.did and each.number}
         merged = {chart: self._services.ehr.index.person_of(chart).merged for chart in mrns}
+        if len(found) == 1:  # It may have been found by a former name or MRN.
+            others = filter(None, (names.by_did(other) for some in merged.values() for other in some))
+            return [[*map(names.shown_mrn, others)]]
         return [[mrns[other] for other in merged.get(each.did or b"", ()) if other in mrns] for each in found]
 
     def _show_to_desk(self, match: MatchedPatient) -> PatientMatch:
@@ -631,7 +650,7 @@ class PatientNameRoutes:
             shown.death = UNSET if death is None else death
             merged = index.matched_mrns(known.did) if known.did else []
             shown.protected = self._services.registrar.protections.policy_for([*known.mrns, *merged]) != "open" or UNSET
-            if named := index.identified_as(known):
+            if named := index.find_named_behind_placeholder(known):
                 shown.identified_as = self._search.names.shown_mrn(named)
         return shown
 
@@ -667,7 +686,16 @@ class PatientNameRoutes:
         matches = PatientMatches(patients=shown, unanswered=silent, deaths=died or UNSET, contacts=contacts or UNSET)
         if wanted.details and len(dids) == 1 and context and self._is_own_clinician(context):
             await self._explain_refusal(matches, context, dids[0])
+            if shown:
+                merged = await in_thread(self._list_merged, dids[0], context.caller.did, shown[0], reads_only=True)
+                matches.merged = merged or UNSET
         return matches
+
+    def _list_merged(self, chart: bytes, clinician: bytes, shown: PatientMatch) -> list[MergedRegistration]:
+        """Return a patient's other MRNs and names at this hospital. This blocks."""
+        charts = (chart, *(each.chart for each in self._services.ehr.index.merged_charts(chart)))
+        found = self._details.other_registrations(charts, clinician, shown.number)
+        return [MergedRegistration(number=mrn, name=name or None) for mrn, name in found.items()]
 
     async def _explain_refusal(self, matches: PatientMatches, context: AuthorizationContext, chart: bytes) -> None:
         """Add what a clinician who may not read a chart needs for their next step."""

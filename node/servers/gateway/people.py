@@ -13,6 +13,7 @@ from urllib.parse import quote, unquote
 import msgspec
 from starlette.responses import Response
 
+from caretrace.answers.patient_names import MergedPatient
 from caretrace.keys.did import is_did
 from node.formats.fhir.elements import URI_SYSTEM, without_empty_elements
 from node.formats.fhir.mrn import DESK_SYSTEM, Mrn, is_resource_id
@@ -57,7 +58,7 @@ class LocalPatient(msgspec.Struct, frozen=True, kw_only=True):
 
     ``named_by`` are the MRNs by which a new record names the patient. If such a link is wrong, the record moves.
     If the patient ``is_remembered`` from an earlier request, the node must check id and MRNs again.
-    ``shown_did`` and ``is_matched`` are as in ``PatientIdentifiers``.
+    ``shown_did``, ``is_matched`` and ``merged`` are as in ``PatientIdentifiers``.
     """
 
     patient: str
@@ -67,6 +68,7 @@ class LocalPatient(msgspec.Struct, frozen=True, kw_only=True):
     is_remembered: bool = False
     shown_did: str | None = None
     is_matched: bool = False
+    merged: tuple[MergedPatient, ...] = ()
 
     def named(self, mrns: Sequence[str]) -> "LocalPatient":
         """Return a copy whose ``named_by`` has those of these MRNs that are the patient's."""
@@ -88,6 +90,13 @@ class LocalPatient(msgspec.Struct, frozen=True, kw_only=True):
             "id": self.id,
             "identifier": [*listed, {"system": URI_SYSTEM, "value": self.patient}],
         }
+
+    @property
+    def merge_elements(self) -> Resource:
+        """The elements of the Patient resource that tell of its merges. A document has no Patient to link to."""
+        links = [{"other": {"reference": f"Patient/{each.id}"}, "type": each.type} for each in self.merged]
+        is_replaced = any(each.type == "replaced-by" for each in self.merged)
+        return {"active": not is_replaced, "link": links} if links else {}
 
 
 class _MrnMoveResult(msgspec.Struct, frozen=True):
@@ -282,6 +291,10 @@ async def update_patient(request: FhirRequest) -> Response:
         detail = "there is no such Patient with this DID here"
         hint = "use PUT Patient?identifier=SYSTEM|NUMBER"
         raise ProblemError(409 if known else 404, "patient.another" if known else "patient.unknown", detail, hint=hint)
+    if known and known.merged:
+        # A client sends back what it has read. These links are no new merge.
+        own = [each["other"] for each in known.merge_elements["link"]]
+        resource = resource | {"link": [e for e in objects_in_element(resource, "link") if e.get("other") not in own]}
     if known is None:
         _require_mrn_and_did(resource)
     elif request.id and not did:
@@ -489,7 +502,11 @@ async def build_patient_resource(request: FhirRequest, patient: LocalPatient) ->
 
 async def read_patient(request: FhirRequest) -> Response:
     """Return a Patient resource."""
-    return fhir_response(await build_patient_resource(request, await resolve_operation_patient(request)))
+    return fhir_response(await _build_linked_patient(request, await resolve_operation_patient(request)))
+
+
+async def _build_linked_patient(request: FhirRequest, patient: LocalPatient) -> Resource:
+    return await build_patient_resource(request, patient) | patient.merge_elements
 
 
 async def search_patients(request: FhirRequest) -> Response:
@@ -501,7 +518,7 @@ async def search_patients(request: FhirRequest) -> Response:
     by_id = [await find_patient(request, id=each) for each in ids]
     by_mrn = [await _find_searched(request, each) for each in identifiers]
     found = [each for each in dict.fromkeys(by_id if ids else by_mrn) if each and (not identifiers or each in by_mrn)]
-    shown = [] if request.search.only_counts else [await build_patient_resource(request, each) for each in found]
+    shown = [] if request.search.only_counts else [await _build_linked_patient(request, each) for each in found]
     return fhir_response(build_searchset(request.base, request.search, shown, total=len(found)))
 
 

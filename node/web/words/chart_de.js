@@ -470,6 +470,8 @@ export default {
   'banner.sex.male': 'männlich',
   'banner.sex.other': 'divers',
   'banner.number': '{hospital} Nr. {number}',
+  'banner.mergedNamed': 'zusammengeführt mit {name}, Patientennr. {number}',
+  'banner.formerNumber': 'früher Patientennr. {number}',
   'banner.noDetails': 'Geschlecht und Patientennummer konnten nicht geladen werden.',
   'banner.emergency': 'Notfallzugriff bis {time}',
   'banner.breakGlass': 'Notfall: ohne Einwilligung öffnen',

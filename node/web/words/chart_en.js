@@ -470,6 +470,8 @@ export default {
   'banner.sex.male': 'male',
   'banner.sex.other': 'other sex',
   'banner.number': '{hospital} MRN {number}',
+  'banner.mergedNamed': 'merged with {name}, MRN {number}',
+  'banner.formerNumber': 'formerly MRN {number}',
   'banner.noDetails': 'Sex and MRN could not be loaded.',
   'banner.emergency': 'Emergency access until {time}',
   'banner.breakGlass': 'Emergency: open without consent',

@@ -24,6 +24,7 @@ from node.hospital.people.deaths import DELIVERIES
 from node.hospital.people.demographics_store import PatientWithDemographics
 from node.hospital.people.identity_rules import LinkGrade, compare_traits
 from node.hospital.people.linked_charts import ChartLink, ChartRelationStore
+from node.hospital.people.merged_charts import MergedChart, list_merged_charts
 from node.hospital.people.mpi_store import MpiStore, find_chart_by_mrns, mrn_without_hospital_system
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.person import BY_MERGE, Person, has_direct_match, may_inherit_match, merged_group, person_of
@@ -176,7 +177,7 @@ class MasterPatientIndex:
             return False
         return compare_traits(first.person, second.person).get("national identifier") is False
 
-    def identified_as(self, patient: PatientWithDemographics) -> PatientWithDemographics | None:
+    def find_named_behind_placeholder(self, patient: PatientWithDemographics) -> PatientWithDemographics | None:
         """Return the named patient with whom a chart under a placeholder name is merged. This blocks."""
         if patient.did is None or self.store.real_traits(patient.person).given:
             return None
@@ -185,6 +186,18 @@ class MasterPatientIndex:
             if known and self.store.real_traits(known.person).given:
                 return known
         return None
+
+    def merged_charts(self, chart: bytes) -> list[MergedChart]:
+        """Return the charts that this hospital has merged with one. This blocks."""
+        return list_merged_charts(self.store, self.person_of(chart))
+
+    def identified_as(self, patient: PatientWithDemographics) -> PatientWithDemographics | None:
+        """Return the patient whose name and MRN a merged chart shows in place of its own. This blocks."""
+        for other, relation in self.merged_charts(patient.did) if patient.did else ():
+            survivor = self.store.names.by_did(other) if relation == "replaced-by" else None
+            if survivor and self.store.real_traits(survivor.person).given:
+                return survivor
+        return self.find_named_behind_placeholder(patient)
 
     def find_shown_did(self, chart: bytes) -> bytes | None:
         """Return the one chart with a key that this hospital has confirmed for an unclaimed chart. This blocks."""

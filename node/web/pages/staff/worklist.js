@@ -10,7 +10,7 @@ import { numberOf } from './desk_rules.js';
 /**
  * @typedef {import('./desk_rules.js').Person & { member: string }} Entry
  * @typedef {{ task: string, kind: string, first: Entry, second: Entry | null, agrees: string[], differs: string[], records: string[],
- *   decisions: string[], code?: string, source?: string, unassigned?: { record: string, category: string, time: string }[] }} Task
+ *   decisions: string[], code?: string, source?: string, outdated?: boolean, unassigned?: { record: string, category: string, time: string }[] }} Task
  */
 
 const WORKLIST = `${FILES}/worklist`;
@@ -84,6 +84,7 @@ function taskList(here, id, query, heading, onDecided = () => {}) {
  * @param {Decide} decide
  */
 function taskCard(here, task, tasks, decide) {
+  if (task.outdated && !task.second?.name) return outdatedLinkCard(here, task, decide);
   /** @type {(key: string, traits: string[]) => unknown} */
   const traitsLine = (key, traits) => (traits.length ? html`<p>${words(key, { traits: listed(traits.map(traitName)) })}</p>` : omitted);
   const rivals = tasks.filter(({ kind, first, second }) => kind === 'match' && first.patient === task.first.patient && second?.member === task.second?.member);
@@ -99,6 +100,18 @@ function taskCard(here, task, tasks, decide) {
     ${task.unassigned ? assignmentForm(task, decide) : decisionButtons(here, task, decide)}
   </article>`;
 }
+
+/**
+ * The other hospital no longer tells a name, so nobody can say that both are one person.
+ * @param {any} here
+ * @param {Task} task
+ * @param {Decide} decide
+ */
+const outdatedLinkCard = (here, task, decide) => html`<article class="card stack" data-kind=${task.kind}>
+  <p>${words('worklist.outdated', { hospital: here.names.hospital(task.second?.member) })}</p>
+  ${sideBySide(here, task, [task.first])}
+  ${decisionButtons(here, { ...task, decisions: ['end'] }, decide)}
+</article>`;
 
 /**
  * For each record, the choice between both people. Only for a moved visit has the EHR chosen already.
