@@ -11,6 +11,7 @@ import pytest
 
 from cli.main import COMMANDS
 from tests.support.program import PATIENCE_S, PROGRAM, answer_of, environment, shell
+from tests.support.running_network import installed_program
 from tests.support.source_tree import ROOT
 
 pytestmark = pytest.mark.slow
@@ -238,3 +239,25 @@ def test_help_for_a_mistyped_command_suggests_the_right_one(tmp_path: Path) -> N
 
     assert done.returncode == 2
     assert "grant" in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("program", "variables"),
+    [([installed_program()], {"PYTHONPATH": "."}), ([sys.executable, "-m", "caretrace"], {"PYTHONPATH": ""})],
+    ids=["PYTHONPATH", "python -m"],
+)
+def test_the_command_works_beside_modules_of_the_user_that_have_our_names(tmp_path, program, variables) -> None:
+    for name in ("cli", "consensus", "node", "storage", "testnet"):
+        (tmp_path / f"{name}.py").write_text("raise SystemExit('the module of the user was loaded')\n")
+
+    done = subprocess.run(
+        [*program, "init", "--help"],
+        env=environment(tmp_path, variables),
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+    assert (done.returncode, done.stderr) == (0, "")
+    assert done.stdout.startswith("Usage: caretrace init")
