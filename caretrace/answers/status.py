@@ -16,6 +16,8 @@ REFUSED = "refused by the peer"
 WRONG_IDENTITY = "wrong identity"
 """The ``why`` of a peer at whose address a node has another key than this node expects."""
 NO_QUORUM_HINT = "if care cannot wait, telephone the hospital that has the records; tell your node's operator"
+KNOWN_UNTIL_HEADER = "CareTrace-Known-Until"
+"""A node that may be behind sends the time of its newest block in this header of every response."""
 MAY_YET_OPEN = "the emergency may yet open; if you try again, no second one is opened"
 
 
@@ -238,3 +240,11 @@ class Hospitals(Struct, kw_only=True):
     registers_without_key: bool = False
     desk_recovery: Omittable[bool] = UNSET
     lost_periods: Omittable[list[LostPeriod]] = UNSET
+
+
+def describe_known_until(shown_time: str, member: str = "this node") -> str:
+    """Warn that a member's node may lack the blocks after a time."""
+    return (
+        f"Changes after {shown_time} may be missing, because {member} is not ready. "
+        "Ask another member's node, or try again later."
+    )

@@ -165,6 +165,7 @@ class RuntimeServices:
     Attributes:
         status: returns the fields of ``GET /v1/status``.
         is_connected: whether this node reaches a quorum, and has the newest blocks.
+        may_be_behind: whether the others may have blocks that this node lacks. It reads only memory.
         why_no_quorum: why waiting for a commit is useless now; empty if it is not.
         refusal_of_bulk: why the node takes no bulk work now, unless these envelopes have an urgent transaction.
         catch_up: waits until this node has everything that was committed before; None if that cannot be known.
@@ -178,6 +179,7 @@ class RuntimeServices:
     last_hour: Callable[[], LastHour]
     why_not_ready: Callable[[], Sequence[str]]
     is_connected: Callable[[], bool]
+    may_be_behind: Callable[[], bool]
     why_no_quorum: Callable[[], str]
     pending_transaction: Callable[[bytes], Transaction | None]
     pending_ids: Callable[[], Sequence[bytes]]

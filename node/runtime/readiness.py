@@ -204,6 +204,18 @@ class NodeReadiness:
         )
         return is_level and len(self.voters()) >= self._replica.opened.ledger.validators.quorum
 
+    def may_be_behind(self) -> bool:
+        """Tell whether the others may have blocks that this node lacks. Such a node is never ready.
+
+        Each request asks this, so it reads only memory. A fault of a disk does not make the ledger's state old.
+        """
+        driver = self._replica.driver
+        # After a start, the first messages of the validators tell this node how far they are.
+        is_starting = self._node.votes() and not driver.engine.may_vote
+        is_stuck = driver.stalled_s > STALLED_S_MAX or self._replica.chain.left_out is not None
+        is_empty = self._replica.chain.head.height == 0 and not self._node.has_reached_others.is_set()
+        return is_starting or is_stuck or is_empty or not self.is_connected()
+
     def why_no_quorum(self) -> str:
         """Say why nothing can be committed, for people who wait; empty unless that is likely to last.
 

@@ -29,10 +29,6 @@ GENESIS_FILE = b'{"schema": "as the founders signed it"}\n'
 remember_parameters()
 
 
-async def no_catching_up() -> int:
-    raise AssertionError("this test asks no other node")
-
-
 def no_verification(progress: Callable[[int, int], None]) -> Any:
     raise AssertionError("this test verifies no ledger")
 
@@ -51,6 +47,10 @@ def services_of(node: MemberNode, chain: LiveChain, **other: Any) -> NodeService
     """A node's services, with stand-ins for its process. ``other`` replaces fields of either."""
     stated = other.pop("status", dict)
     own = {"name": node.name, "member": node.name}
+
+    async def confirmed_height() -> int:
+        return chain.kept.head.header.height
+
     runtime = RuntimeServices(
         genesis_file=GENESIS_FILE,
         status=lambda: status_with(**own | {"height": chain.kept.head.header.height} | stated()),
@@ -58,6 +58,7 @@ def services_of(node: MemberNode, chain: LiveChain, **other: Any) -> NodeService
         last_hour=LastHourMetricsRecorder(chain.wall_ms).last_hour,
         why_not_ready=list,
         is_connected=lambda: True,
+        may_be_behind=lambda: False,
         why_no_quorum=str,
         pending_transaction=lambda tx_id: next((held for held in chain.held if held.id == tx_id), None),
         pending_ids=lambda: [held.id for held in chain.held],
@@ -65,7 +66,7 @@ def services_of(node: MemberNode, chain: LiveChain, **other: Any) -> NodeService
         metrics=AsyncMock(return_value=b"caretrace_height 1\n"),
         outdated_clients=OutdatedClientCounter(),
         refusal_of_bulk=lambda _envelopes: None,
-        catch_up=no_catching_up,
+        catch_up=confirmed_height,
         verify_ledger=no_verification,
         block_pruner=None,
         whole_copies=WholeCopies,

@@ -101,6 +101,9 @@ def operated(
     tokens: list[trio.lowlevel.TrioToken] = []
     members: dict[str, MemberNode] = {}
 
+    async def confirmed_height() -> int | None:
+        return None if KNOWN_OUTAGE in why_not_ready else chain.kept.head.header.height
+
     async def serve() -> None:
         for name in names:
             config = load_config(Home(folder / name), {})
@@ -119,6 +122,8 @@ def operated(
                     ),
                     genesis_file=genesis_file.read_bytes(),
                     why_not_ready=lambda: why_not_ready,
+                    may_be_behind=lambda: KNOWN_OUTAGE in why_not_ready,
+                    catch_up=confirmed_height,
                     why_no_quorum=lambda: KNOWN_OUTAGE if KNOWN_OUTAGE in why_not_ready else "",
                     verify_ledger=partial(verify_open_ledger, chain.kept, chain.genesis),
                 )

@@ -8,7 +8,7 @@ A transaction passes these files in order:
 
 A node that is behind uses ``catch_up`` for new blocks, ``snapshot`` for the state, and ``history`` for old blocks.
 ``retention`` decides which old blocks it keeps, and ``past_blocks`` borrows single ones that it lacks.
-Observers get all their blocks through ``catch_up``.
+``quorum_height`` asks the validators whether it is behind. Observers get all their blocks through ``catch_up``.
 ``wire`` has their messages, and ``pace`` sizes them by time.
 ``system_transactions`` and ``peer_info`` are tasks that run beside agreement.
 """

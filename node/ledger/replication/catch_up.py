@@ -9,7 +9,6 @@ executing it gives the certified result.
 import logging
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from hashlib import sha256
 
@@ -23,7 +22,7 @@ from caretrace.protocol.block import (
     decode_certified_block,
     verify_certificate,
 )
-from caretrace.protocol.codec import UINT_MAX, DecodeError, encode
+from caretrace.protocol.codec import DecodeError, encode
 from caretrace.protocol.epochs import EpochError, ReopenedLink, ReopeningError
 from caretrace.protocol.signatures import SignatureError
 from caretrace.protocol.transaction import Transaction, decode_transaction
@@ -594,36 +593,3 @@ def _home_of(observer: str, peers: set[str], validators: frozenset[str]) -> str:
     """Return an observer's first choice of a feeder. The validators take the observers in turn, by name."""
     turn = sum(peer < observer for peer in peers - validators)
     return sorted(validators)[turn % len(validators)]
-
-
-# --- After a start ----------------------------------------------------------------------------------------------------
-
-
-# The pause before the node again asks the validators that have not told their height.
-HEIGHT_EVERY_S = 0.2
-# How long a validator may take to tell its height.
-HEIGHT_TIMEOUT_S = 2.0
-
-
-async def wait_for_quorum_height(chain: Blockchain, network: PeerMessaging) -> None:
-    """Return once this node has every block that a quorum, including itself, had when it asked.
-
-    Members may lie about their height. As long as a quorum is honest, a height that is too large is not waited for, and
-    one that is too small does not matter.
-    """
-    heights: dict[str, int] = {}
-    while sum(height <= chain.head.height for height in heights.values()) < chain.ledger.validators.quorum - 1:
-        validators = chain.ledger.validators.names
-        # Higher than any chain, so that the response contains no block.
-        request = encode(BlocksRequest(UINT_MAX, chain.ledger.validators.epoch))
-        async with trio.open_nursery() as nursery:
-            for peer in network.statuses():
-                if peer.connected and peer.name in validators - heights.keys():
-                    nursery.start_soon(_ask_head_height, peer.name, request, network, heights)
-        await trio.sleep(HEIGHT_EVERY_S)
-
-
-async def _ask_head_height(peer: str, request: bytes, network: PeerMessaging, heights: dict[str, int]) -> None:
-    with suppress(PeerRequestError, DecodeError):
-        response = await network.request(peer, BLOCKS_SERVICE, request, HEIGHT_TIMEOUT_S)
-        heights[peer] = BLOCKS_RESPONSE.decode(response).head_height

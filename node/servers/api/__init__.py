@@ -8,6 +8,7 @@
   identify the caller. ``authorization`` decides what people, service clients and staff may see.
 * ``traces`` says what a response leaves in a patient's access history. ``staff_access_events`` logs that for staff
   roles, and ``daily_access_events`` for all others. ``security_log`` writes the events for a SIEM.
+* ``known_until`` marks the responses of a node that may be behind.
 * ``responses`` has the errors (``ProblemError``), parses parameters and encodes responses.
 
 Routes reach the node's components through ``node.hospital.services``.

@@ -23,7 +23,7 @@ from caretrace.answers.status import (
     Status,
 )
 from caretrace.operations.ledger import EPOCHS_FILE, GENESIS_FILE
-from caretrace.operations.node import STATUS
+from caretrace.operations.node import CONFIRMED, STATUS
 from caretrace.protocol.people import DESK_RECOVERY_SINCE
 from node.hospital.access_log.days import hospital_time_zone_name
 from node.hospital.records.ingest.planner import IngestError
@@ -47,6 +47,7 @@ from node.servers.api.examples import INTRODUCTION
 from node.servers.api.fhir import FhirRoutes
 from node.servers.api.hl7_inbox import Hl7InboxRoutes
 from node.servers.api.implant_pages import ImplantRecordingRoutes, PatientImplantRoutes
+from node.servers.api.known_until import KNOWN_UNTIL, KnownUntilMiddleware, newest_block_time
 from node.servers.api.ledger import BlockStreamRoutes, LedgerLookupRoutes, TransactionRoutes, VerificationRoutes
 from node.servers.api.logins import LoginProofRoutes
 from node.servers.api.mail import MailSubscriptionRoutes
@@ -204,18 +205,20 @@ class NodeRoutes:
         if request.method == "POST" and _PROVEN_WRITES.fullmatch(request.scope["path"]):
             record_client_version(self._services.runtime.outdated_clients, request, self._services.wall_ms())
 
-    @route("GET /v1/confirmed", reveals=DisclosureLevel.NETWORK, people=authorization.allow_any_person)
-    async def confirmed(self) -> ConfirmedHeight:
-        """Wait until this node has everything that was committed before the request.
+    @route(CONFIRMED.name, reveals=DisclosureLevel.NETWORK, people=authorization.allow_any_person)
+    async def confirmed(self, request: Request) -> ConfirmedHeight:
+        """Wait until a quorum of validators has confirmed that this node is up to date.
 
-        ``height`` is the height that it waited for, if known.
+        Ask this before you rely on a list being whole. A node that was just cut off does not know that yet.
+        Without a quorum, this fails with ``read.unconfirmed`` after three seconds, or ten with Raft.
         """
         height = await self._services.runtime.catch_up()
         if height is None:
-            detail = "no majority confirmed in time that this node is up to date; only Raft supports this check"
-            raise ProblemError(
-                503, "read.unconfirmed", detail, hint="with PBFT, read a value with its proof", retry_after_s=1
-            )
+            # Older nodes always refuse with PBFT. The header tells clients that this node has tried.
+            request.scope[KNOWN_UNTIL] = newest_block_time(self._services)
+            detail = "no quorum of validators confirmed in time that this node is up to date"
+            raise ProblemError(503, "read.unconfirmed", detail, hint="ask another member's node", retry_after_s=1)
+        request.scope.pop(KNOWN_UNTIL, None)
         return ConfirmedHeight(height=height)
 
     @route(GENESIS_FILE.name, reveals=DisclosureLevel.NETWORK, anybody=True)
@@ -275,6 +278,7 @@ def create_app(
     if people_url:
         # Outside the access control, which looks for patients in the responses.
         app.add_middleware(ListCompressionMiddleware)
+    app.add_middleware(KnownUntilMiddleware, services)
     app.add_middleware(WebPagesMiddleware)
     app.add_middleware(RequestLimitMiddleware, requests_max=PEOPLES_REQUESTS_MAX if people_url else REQUESTS_MAX)
     return app

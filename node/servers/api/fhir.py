@@ -21,6 +21,7 @@ from starlette.datastructures import QueryParams
 from starlette.responses import Response
 from typing_extensions import override
 
+from caretrace.answers.status import describe_known_until
 from caretrace.answers.trail import TrailLine
 from caretrace.operations.consent import CONSENT_AS_FHIR
 from caretrace.protocol.ids import IdKind
@@ -51,6 +52,7 @@ from node.servers.api.delegates import (
     consent_visibility_filter,
     viewer_if_trail_filtered,
 )
+from node.servers.api.known_until import KNOWN_UNTIL
 from node.servers.api.responses import FHIR_MEDIA_TYPE, FHIR_PATH, ProblemError, fhir_response_spec, parse_id_param
 from node.servers.api.routes import (
     FORM,
@@ -63,6 +65,7 @@ from node.servers.api.routes import (
 from node.servers.api.trail import ActorNameCache, yield_periodically
 
 ONLY_FOR = "urn:caretrace:only-for"
+KNOWN_UNTIL_TAG = "urn:caretrace:known-until"
 LOST_PERIOD = "urn:caretrace:lost-period"
 ENTRIES_MAX = 200
 LINES_MAX = 1000
@@ -368,6 +371,8 @@ class FhirRoutes:
         for cut in search.cuts:
             period = cut.as_period()
             tags.append({"system": LOST_PERIOD, "code": f"{period.from_}/{period.until}", "display": period.describe()})
+        if known_until := search.request.scope.get(KNOWN_UNTIL):
+            tags.append({"system": KNOWN_UNTIL_TAG, "code": known_until, "display": describe_known_until(known_until)})
         if not tags:
             return {"resourceType": "Bundle", "type": "searchset"}
         return {"resourceType": "Bundle", "meta": {"tag": tags}, "type": "searchset"}

@@ -103,6 +103,7 @@ from node.hospital.vault.folder import PrivateFolder
 from node.ledger.contracts.protocol import version_in_force
 from node.metrics import Metrics
 from node.servers.api.app import create_unguarded_app, error_handlers
+from node.servers.api.known_until import KnownUntilMiddleware
 from node.servers.api.middleware import AccessControlMiddleware, BodyReplay, ErrorHandlers, read_whole_body
 from node.servers.api.openapi import OpenApiApp
 from node.servers.api.responses import (
@@ -536,7 +537,7 @@ def create_token_socket_app(
     gate = AccessControlMiddleware(
         _Dispatcher(logins, for_people, for_operator), authenticator, {**error_handlers(services), **_REFUSALS}
     )
-    return RequestLimitMiddleware(gate, requests_max=REQUESTS_MAX), sender.outbox
+    return RequestLimitMiddleware(KnownUntilMiddleware(gate, services), requests_max=REQUESTS_MAX), sender.outbox
 
 
 def _configuration(home: Home, settings: GatewaySettings, services: NodeServices) -> Configuration:

@@ -288,13 +288,7 @@ class _OrOne(dict[str, Any]):
 
 
 @pytest.fixture
-async def clinic(
-    nodes: dict[str, MemberNode], chain: LiveChain, provider: OpenIdProvider, monkeypatch: pytest.MonkeyPatch
-) -> AsyncIterator[Clinic]:
-    async def caught_up() -> int:
-        return 1
-
-    monkeypatch.setattr("tests.support.api_server.no_catching_up", caught_up)
+async def clinic(nodes: dict[str, MemberNode], chain: LiveChain, provider: OpenIdProvider) -> AsyncIterator[Clinic]:
     node = nodes["north"]
     settings = {"client_id": PAGES_CLIENT, "offices": OFFICES | {"Pflege": "desk"}}
     provider.now_s = lambda: chain.wall_ms() / 1000
