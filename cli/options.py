@@ -12,9 +12,11 @@ from typing import Any, NamedTuple, get_args
 import click
 from typing_extensions import override
 
+from caretrace.client.behind import describe_old_state, known_until, marking_errors_of_old_state
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.locator import NodeAndWalletLocator
 from caretrace.client.session import Session
+from caretrace.client.times import format_rfc3339
 from caretrace.client.wallet import Wallet
 from caretrace.keys.did import encode_did
 from caretrace.protocol.block import EngineName
@@ -22,6 +24,7 @@ from caretrace.protocol.versions import NEWEST, OLDER_FOUNDING
 from cli.command import CommandResult, TerminalFeedback
 from cli.layout import is_terminal
 from cli.passphrases import CliPassphraseSource
+from cli.summary import format_local_time
 from cli.testnet_defaults import LOCATOR_OPTIONS, locator_of_command
 
 # --- Node and wallet --------------------------------------------------------------------------------------------------
@@ -231,14 +234,25 @@ def _session(function: Function, *, sends_first: bool = True) -> Function:
             session.socket_asker.operator_name = current_os_user_name()
         if sends_first:
             _flush_outbox(session)
-        known = {
-            name: value.read(session) if isinstance(value, NodeResolvedArgument) else value
-            for name, value in values.items()
-            if name not in LOCATOR_OPTIONS
-        }
-        return _naming_period(function(session, **known), ctx.meta.get(SEARCHED_PERIOD, {}))
+        with marking_errors_of_old_state(session, format_local_time):
+            known = {
+                name: value.read(session) if isinstance(value, NodeResolvedArgument) else value
+                for name, value in values.items()
+                if name not in LOCATOR_OPTIONS
+            }
+            result = function(session, **known)
+        return _noting_old_state(session, _naming_period(result, ctx.meta.get(SEARCHED_PERIOD, {})))
 
     return with_session
+
+
+def _noting_old_state(session: Session, result: CommandResult) -> CommandResult:
+    """Warn that the result comes from a node that may be behind."""
+    moment = known_until(session)
+    if moment is None:
+        return result
+    warning = describe_old_state(session, moment, format_local_time)
+    return result.with_fields(known_until=format_rfc3339(moment)).with_warnings([warning])
 
 
 def _naming_period(result: CommandResult, bounds: Mapping[str, str]) -> CommandResult:
@@ -259,6 +273,7 @@ def _flush_outbox(session: Session) -> None:
         from caretrace.client.resending import resend_leftover_transactions
 
         resend_leftover_transactions(session)
+        session.freshness.known_until = None  # Those responses are not part of the result.
 
 
 def with_options(function: Function, *options: Callable[[Function], Function]) -> Function:

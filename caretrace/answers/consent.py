@@ -1,6 +1,7 @@
 """Responses about consents, exclusions, care teams, checks, and requests for a consent."""
 
 from datetime import datetime
+from functools import cached_property
 
 from msgspec import UNSET, Struct
 
@@ -68,7 +69,7 @@ class DormantRecipient(Struct, kw_only=True):
     reason: str
 
 
-class Consent(Struct, kw_only=True):
+class Consent(Struct, kw_only=True, dict=True):
     """A ``consent`` or an ``exclusion``, as ``kind`` says.
 
     Its ``status`` is ``pending``, ``active``, ``expired``, ``revoked`` or ``ended``. ``paused_for`` are the people whom
@@ -99,6 +100,11 @@ class Consent(Struct, kw_only=True):
     height: int
     time: Time
     ended: Time | None
+
+    @cached_property
+    def known_until(self) -> datetime | None:
+        """The library sets this if the node may lack changes after a time. It comes in a header, so it is no field."""
+        return None
 
     @property
     def id(self) -> str:

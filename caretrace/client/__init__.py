@@ -9,6 +9,7 @@ and ``many_reads``), ``emergencies``, ``trail`` (with ``trail_lines`` and ``pass
 A ``session`` has a node (``locator``, ``http``), a ``wallet``, and the network that both belong to. A long-lived client
 gets one for each operation from ``sessions``. ``writing`` commits a ``PreparedTransaction``: ``sending`` signs it, the
 ``outbox`` keeps it, and ``resending`` repeats it until the ledger has decided. ``lookup`` resolves names and ids.
+``freshness`` remembers that the node may be behind, ``behind`` says so, and ``restrictions`` confirms its lists.
 Whatever fails raises one of ``errors``. Notes and progress go to the caller's ``feedback``.
 
 Auditors copy ``trail_lines.py``, so it imports nothing of ours. ``cli`` and ``scripts`` have links to it.

@@ -1,7 +1,9 @@
 """Asks whether somebody could read a record now. Nothing is written to the ledger."""
 
 from dataclasses import dataclass
+from datetime import datetime
 
+from caretrace.client.behind import known_until
 from caretrace.client.lookup import call_operation, find_did, resolve_id_prefix
 from caretrace.client.provisions import parse_purpose
 from caretrace.client.session import Session
@@ -17,6 +19,7 @@ class ConsentCheck:
         code: ``ok``, or the code of the refusal.
         may_refuse: the record holders that know more than this node, and can be stricter.
         consent, because: which consent decides, and why. Only the patient gets them.
+        known_until: the node may lack changes after this time. None if it is up to date, as far as it knows.
     """
 
     is_permitted: bool
@@ -24,6 +27,7 @@ class ConsentCheck:
     may_refuse: tuple[str, ...]
     consent: str | None
     because: str | None
+    known_until: datetime | None = None
 
     def __bool__(self) -> bool:
         return self.is_permitted
@@ -44,4 +48,5 @@ def check_read(session: Session, record: str, reader: str, purpose: str, asker: 
         may_refuse=tuple(checked.may_refuse or ()),
         consent=checked.consent or None,
         because=checked.because or None,
+        known_until=known_until(session),
     )

@@ -46,6 +46,7 @@ _OTHER_EXITS = {
     "receipt.invalid": Exit.UNVERIFIED,
     "record.damaged": Exit.UNVERIFIED,
     "record.not_held": Exit.NOT_FOUND,
+    "restriction.unfinished": Exit.NOT_COMMITTED,
     "seal.cannot_open": Exit.UNVERIFIED,
     "signature.unknown_key": Exit.NOT_FOUND,
     "upgrade.not_next": Exit.USAGE,
@@ -121,6 +122,12 @@ class CareTraceError(Exception):
         """Set the message and hint for library users, which name its arguments instead of a command's options."""
         self._in_library = (message, hint)
         return self
+
+    def add_to_message(self, line: str) -> None:
+        """Add a line to the message, for commands and for library users."""
+        message, hint = self._in_library
+        self.message += f"\n{line}"
+        self._in_library = (message and f"{message}\n{line}", hint)
 
     def use_library_message(self) -> None:
         """Replace the message and the hint by those of ``with_library_message``, and let ``str`` show them."""

@@ -4,8 +4,9 @@
 """
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
+from itertools import chain, filterfalse
 from typing import Literal
 
 from caretrace.answers.consent import Consent, Provision
@@ -14,8 +15,10 @@ from caretrace.client.lookup import call_operation, fetch_person, find_signer_an
 from caretrace.client.own_charts import fetch_own_charts
 from caretrace.client.provisions import resolve_actor_name
 from caretrace.client.receipts import Receipt
+from caretrace.client.restrictions import await_revocations, confirming_list
 from caretrace.client.session import Session
-from caretrace.client.writing import commit_each
+from caretrace.client.wallet import Key
+from caretrace.client.writing import sending_through_outbox
 from caretrace.keys.did import is_did
 from caretrace.operations.consent import CARE_TEAM, CONSENTS, OneTeam
 from caretrace.operations.emergency import EMERGENCIES, EmergenciesQuestion
@@ -60,22 +63,19 @@ def revoke_consents_to(session: Session, to: str, *, patient: str | None, signer
     """End all consents that name a recipient, in all charts of the patient's account.
 
     Raises:
-        CareTraceError: the name is unknown, the node is not reachable, or the ledger refused a revocation.
+        CareTraceError: the name is unknown, the node is not reachable, the ledger refused a revocation, or the node
+            cannot confirm that it knows all consents.
     """
     key, did, represented = find_signer_and_patient(session, patient, signer)
     recipient = resolve_actor_name(session, to)
-    charts = _charts_to_cover(session, did, is_delegate=represented is not None)
-    consents = [
-        consent
-        for chart in charts
-        for consent in _grants_in_force(session, chart)
-        if any(_is_part_of(actor, recipient) for actor in _permitted_actors(consent.provision))
-    ]
-    revocations = [Revoke(IdKind.CONSENT.parse(consent.id)) for consent in consents]
-    receipts = commit_each(session, key, session.open(key), "consent.revoke", revocations)
-    named = {actor for consent in consents for actor in _permitted_actors(consent.provision)}
+    revocation = _Revocation(session, key, did, recipient, is_delegate=represented is not None)
+    with confirming_list(session, revocation.revoke_listed, revocation.describe):
+        revocation.revoke_listed()
+    for note in revocation.notes:
+        session.feedback.note(note)
+    named = {actor for consent in revocation.ended for actor in _permitted_actors(consent.provision)}
     try:
-        grounds = _find_other_grounds(session, charts, recipient)
+        grounds = _find_other_grounds(session, revocation.kept, recipient)
         if may_read_by_research_rule(session, did, recipient):
             grounds.append(OtherGround("research", recipient))
     except CareTraceError as error:
@@ -84,11 +84,67 @@ def revoke_consents_to(session: Session, to: str, *, patient: str | None, signer
         grounds = None
     return RevokedConsents(
         recipient=recipient,
-        ids=[consent.id for consent in consents],
-        receipts=receipts,
+        ids=[consent.id for consent in revocation.ended],
+        receipts=revocation.receipts,
         also_ended_for=sorted(actor for actor in named if not _is_part_of(actor, recipient)),
         other_grounds=grounds,
     )
+
+
+@dataclass
+class _Revocation:
+    """The consents to one recipient that have ended so far, and what the newest lists say of the rest.
+
+    Attributes:
+        kept: the other consents in force, for each chart.
+        notes: the charts that this does not cover.
+    """
+
+    session: Session
+    key: Key
+    patient: str
+    recipient: str
+    is_delegate: bool
+    ended: list[Consent] = field(default_factory=list)
+    receipts: list[Receipt] = field(default_factory=list)
+    kept: dict[str, list[Consent]] = field(default_factory=dict)
+    notes: list[str] = field(default_factory=list)
+
+    def revoke_listed(self) -> None:
+        """List the consents in force, and end those to the recipient."""
+        session = self.session
+        grants = {chart: _grants_in_force(session, chart) for chart in self._list_charts()}
+        self.kept = {chart: list(filterfalse(self._names_recipient, each)) for chart, each in grants.items()}
+        consents = list(filter(self._names_recipient, chain.from_iterable(grants.values())))
+        if not consents:
+            return
+        revocations = [Revoke(IdKind.CONSENT.parse(consent.id)) for consent in consents]
+        with sending_through_outbox(session, self.key, revocations) as transactions:
+            receipts = await_revocations(session, transactions)
+        for consent, receipt in zip(consents, receipts, strict=True):
+            if receipt is not None:
+                self.ended.append(consent)
+                self.receipts.append(receipt)
+
+    def describe(self) -> str:
+        """Say what has ended so far."""
+        name = self.session.wallet.shown(self.recipient)
+        if not self.ended:
+            return f"Nothing was revoked: this node knows no consent to {name}."
+        return f"These consents to {name} are revoked: {', '.join(consent.id for consent in self.ended)}."
+
+    def _names_recipient(self, consent: Consent) -> bool:
+        return any(_is_part_of(actor, self.recipient) for actor in _permitted_actors(consent.provision))
+
+    def _list_charts(self) -> list[str]:
+        if self.is_delegate:
+            # A delegate does not learn where else the patient has been treated.
+            self.notes = ["a consent that is only for a chart at another hospital stays in force"]
+            return [self.patient]
+        own = fetch_own_charts(self.session, self.patient)
+        apart = [chart.member for chart in own.charts if chart.status in ("claimed", "linked")]
+        self.notes = [f"you have another account at {member}: repeat this with its key" for member in apart]
+        return [self.patient, *(chart.patient for chart in own.activated)]
 
 
 def find_wider_consents(session: Session, patient: str, consent_id: str) -> list[Consent]:
@@ -115,18 +171,6 @@ def may_read_by_research_rule(session: Session, patient: str, recipient: str) ->
     if is_study:
         return recipient in studies
     return any(call_operation(session, STUDY, OneStudy(study))[0].researcher == recipient for study in studies)
-
-
-def _charts_to_cover(session: Session, patient: str, *, is_delegate: bool) -> list[str]:
-    if is_delegate:
-        # A delegate does not learn where else the patient has been treated.
-        session.feedback.note("a consent that is only for a chart at another hospital stays in force")
-        return [patient]
-    own = fetch_own_charts(session, patient)
-    for chart in own.charts:
-        if chart.status in ("claimed", "linked"):
-            session.feedback.note(f"you have another account at {chart.member}: repeat this with its key")
-    return [patient, *(chart.patient for chart in own.activated)]
 
 
 def _grants_in_force(session: Session, chart: str) -> list[Consent]:
@@ -179,16 +223,16 @@ def _ends_later(end: str | None, other: str | None) -> bool:
     return other is not None and (end is None or end > other)
 
 
-def _find_other_grounds(session: Session, charts: list[str], recipient: str) -> list[OtherGround]:
+def _find_other_grounds(session: Session, grants: dict[str, list[Consent]], recipient: str) -> list[OtherGround]:
     theirs = _staff_paths(session, recipient)
-    grounds = dict.fromkeys(ground for chart in charts for ground in _grounds_in(session, chart))
+    grounds = dict.fromkeys(ground for chart, kept in grants.items() for ground in _grounds_in(session, chart, kept))
     shared = (ground for ground in grounds if _have_people_in_common(theirs, _staff_paths(session, ground.holder)))
     # A consent to a hospital's clinical staff names nine roles.
     return list(dict.fromkeys(OtherGround(ground.kind, ground.holder.partition("/")[0]) for ground in shared))
 
 
-def _grounds_in(session: Session, chart: str) -> Iterator[OtherGround]:
-    for consent in _grants_in_force(session, chart):
+def _grounds_in(session: Session, chart: str, grants: list[Consent]) -> Iterator[OtherGround]:
+    for consent in grants:
         if not consent.provision.actions or "read" in consent.provision.actions:
             actors = _permitted_actors(consent.provision) - {each.recipient for each in consent.dormant_for}
             yield from (OtherGround("consent", actor) for actor in sorted(actors))

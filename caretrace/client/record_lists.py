@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Iterable
+from datetime import datetime
 from typing import NamedTuple
 
 import msgspec
@@ -26,15 +27,22 @@ class RecordList(list[Record]):
         incomplete: the gaps in the list. It is empty if the list is complete.
         ehr_copies: when the hospitals that copy from an EHR last asked it.
         withheld: some records may be hidden from the delegate or guardian who asks.
+        known_until: the node may lack changes after this time. None if it is up to date, as far as it knows.
     """
 
     def __init__(
-        self, records: Iterable[Record], incomplete: list[RecordGap], ehr_copies: list[EhrCopy], withheld: bool = False
+        self,
+        records: Iterable[Record],
+        incomplete: list[RecordGap],
+        ehr_copies: list[EhrCopy],
+        withheld: bool = False,
+        known_until: datetime | None = None,
     ) -> None:
         super().__init__(records)
         self.incomplete = incomplete
         self.ehr_copies = ehr_copies
         self.withheld = withheld
+        self.known_until = known_until
 
 
 class RecordListing(NamedTuple):

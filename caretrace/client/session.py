@@ -16,6 +16,7 @@ from caretrace.answers.status import LostPeriod, Status
 from caretrace.client.asker import SocketAsker, signed_asker_header
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.feedback import Feedback
+from caretrace.client.freshness import Freshness
 from caretrace.client.http import Hex, Json, MemberFilterState, NodeClient, NodeUrl, RemoteNodeClient, from_hex
 from caretrace.client.locator import NodeAndWalletLocator
 from caretrace.client.outbox import OutboxEntry
@@ -90,6 +91,8 @@ class Session:
         """The limit of what a node on this machine shows to this command."""
         self.socket_asker = SocketAsker(locator)
         """Who asks a node on this machine, for its access log."""
+        self.freshness = Freshness()
+        """Whether the node has said that it may be behind."""
         self._unreachable: CareTraceError | None = None
         self._opened: dict[str, dict[str, bytes]] = {}
         self._locked: set[str] = set()
@@ -115,6 +118,7 @@ class Session:
             node.view = self.view
             node.asker_headers = self._name_asker
         node.feedback = self.feedback
+        node.freshness = self.freshness
         return node
 
     def _name_asker(self, target: str) -> dict[str, str]:

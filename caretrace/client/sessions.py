@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from typing_extensions import override
 
+from caretrace.client.behind import describe_old_state, known_until, marking_errors_of_old_state
 from caretrace.client.errors import CareTraceError, Exit, converting_coded_errors
 from caretrace.client.feedback import Feedback
 from caretrace.client.locator import NodeAndWalletLocator
@@ -80,15 +81,20 @@ class SessionFactory:
     def open(self) -> Iterator[Session]:
         """Yield a new session, after sending the transactions that wait in the wallet's outbox.
 
+        If the node may be behind, a note says so afterwards.
+
         Raises:
             CareTraceError: for each error of the block that has a stable code.
         """
         session = Session(self.locator, self.keys, self.feedback, self.timeout_s, waits=True)
         session.asker = self.signer or ""
         try:
-            with converting_coded_errors():
+            with converting_coded_errors(), marking_errors_of_old_state(session):
                 resend_leftover_transactions(session)
+                session.freshness.known_until = None  # Those responses are not part of the result.
                 yield session
+            if moment := known_until(session):
+                self.feedback.note(describe_old_state(session, moment))
         except CareTraceError as error:
             # A program that catches our errors must still end on Ctrl-C.
             if error.exit_code is Exit.INTERRUPTED:

@@ -230,7 +230,13 @@ def end_rule(session: Session, patient: str | None, who: str | None) -> CommandR
         by_rule = committed.event(ResearchRuleEnded).left if ending else ()
         return {"left": [*dict.fromkeys([*map(IdKind.STUDY.id, by_rule), *before, *sorted(consents.studies)])]}
 
-    return _with_overrides(session, key, consents.end(ending, left))
+    done = consents.end(ending, left)
+    # The node is confirmed to be up to date only now. It may have got a rule that was set at another hospital.
+    if ending is None and (rule := _fetch_research(session, key).rule) and rule.status == "set":
+        submit_payload(session, key, "consent.set_research_rule", SetResearchRule(None), lambda _: {})
+    if "left" in done.fields:
+        done = done.with_fields(left=[*dict.fromkeys([*done.fields["left"], *sorted(consents.studies)])])
+    return _with_overrides(session, key, done)
 
 
 @research.command("show", example="caretrace consent research show --patient pia --node north")

@@ -9,8 +9,15 @@ from caretrace.answers.record import Record
 from caretrace.client.errors import usage_error
 from caretrace.client.http import Json, convert_response
 from caretrace.client.lookup import call_operation, fetch_person, find_signer_and_patient
-from caretrace.client.own_charts import PatientAccount, describe_uncovered, find_account, without_linked
+from caretrace.client.own_charts import (
+    PatientAccount,
+    describe_uncovered,
+    fetch_own_charts,
+    find_account,
+    without_linked,
+)
 from caretrace.client.record_lists import list_records
+from caretrace.client.restrictions import confirming_list, unfinished_error
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.client.writing import commit_each
@@ -66,9 +73,13 @@ def close_chart_and_request_erasure(
             told["not erased"] = printable("; ".join(map(describe_uncovered, account.uncovered)))
         what = "these files" if linked or account.activated else "this file"
         confirm_cosigning(told, f"Close {what}, also for emergencies, and erase the records? Nobody can undo that")
-    fields = _close_chart(session, key, did, ward)
-    others = [_close_chart(*each, None) for each in linked]
-    others += [_close_chart(session, key, each.patient, parse_did(each.patient)) for each in account.activated]
+    charts = [(session, key, did, ward), *((*each, None) for each in linked)]
+    charts += [(session, key, each.patient, parse_did(each.patient)) for each in account.activated]
+    fields, *others = _close_charts(session, charts)
+    # She has not seen a chart that the node knows only now, so it is not erased without another command.
+    if not ward and len(fetch_own_charts(session, did).activated) > len(account.activated):
+        done = "The known charts are closed, and their erasure is requested."
+        raise unfinished_error(session, done, "another chart has been activated meanwhile")
     count = sum(len(each["erasures"]) for each in (fields, *others))
     text = format_fields((fields | {"erasures": f"{count} asked for"}).items())
     # A guardian gets no list of charts, and another hospital's node may know of none.
@@ -92,6 +103,20 @@ def close_chart_and_request_erasure(
         short_id(fields["exclusion"]),
         mark=StatusMark.WARNING if left else StatusMark.GOOD,
     )
+
+
+def _close_charts(session: Session, charts: list[tuple[Session, Key, str, bytes | None]]) -> list[Json]:
+    """Close charts, each given as the arguments of ``_close_chart``. Look again when the node is surely up to date."""
+    closed = list[Json]()
+
+    def close_again() -> None:
+        for earlier, chart in zip(closed, charts, strict=True):
+            again = _close_chart(*chart)
+            earlier.update(again, erasures=earlier["erasures"] + again["erasures"])
+
+    with confirming_list(session, close_again, lambda: "The erasure of the known records is requested."):
+        closed += [_close_chart(*chart) for chart in charts]
+    return closed
 
 
 def _close_chart(session: Session, key: Key, did: str, ward: bytes | None) -> Json:

@@ -19,6 +19,7 @@ from caretrace.answers.product import PatientImplants
 from caretrace.answers.record import Record
 from caretrace.answers.worklist import OwnChart
 from caretrace.client import trail_lines
+from caretrace.client.behind import describe_old_state
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, convert_response
 from caretrace.client.lookup import fetch_person, find_did, find_signing_key_for_patient
@@ -44,6 +45,7 @@ from caretrace.client.trail import (
     VerifiedTrail,
     fetch_entry_receipt,
     fetch_whole_trail,
+    lost_periods_within,
     verify_matched_trail,
     verify_trail,
 )
@@ -69,9 +71,9 @@ from cli.layout import format_fields, is_brief, plain_layout, printable
 from cli.options import with_signing_session
 from cli.progress import Progress
 from cli.record_files import add_file_extensions
-from cli.summary import StatusMark, format_count
+from cli.summary import StatusMark, format_count, format_local_time
 from cli.trail_formats import FIELDS, as_csv, as_excel_tsv, parse_trail_entry
-from cli.trail_gaps import fetch_trail_gaps, noting_gaps
+from cli.trail_gaps import noting_gaps
 from node.hospital.access_log.entries import LogMismatchError
 
 # --- The exported chart -----------------------------------------------------------------------------------------------
@@ -410,7 +412,6 @@ def _export(
 ) -> CommandResult:
     """Write one chart to ``folder``, beside the ``linked`` ones. Pack it if ``out`` is another path."""
     exporter = ChartExporter(session, key, did, folder)
-    trail_gaps, _ = fetch_trail_gaps(session, {})
     gaps = exporter.write_gaps(account)
     exporter.write_matched_trails(account)
     exporter.load_activated_trails(account)
@@ -423,7 +424,7 @@ def _export(
     exporter.write_research()
     implants_failure = exporter.write_implants()
     receipts = exporter.write_receipts(trail.lines)
-    _write_offline(session, did, folder, trail_gaps)
+    _write_offline(session, did, folder)
     missing = [record for record in records if not record["file"]]
     is_later = any(record["try_again"] for record in missing) or has_transient_gap(gaps)
     is_later |= any(each.exit_code == Exit.UNREACHABLE for each in linked)
@@ -518,7 +519,7 @@ def _write_access_history(
         return None, error
 
 
-def _write_offline(session: Session, patient: str, folder: Path, trail_gaps: list[str]) -> None:
+def _write_offline(session: Session, patient: str, folder: Path) -> None:
     """Write what verifies the export without a node: genesis, the chain of epochs, the verifier; and the README."""
     pin = session.wallet.pin()
     assert pin is not None, "a verified receipt has pinned the network"
@@ -528,6 +529,9 @@ def _write_offline(session: Session, patient: str, folder: Path, trail_gaps: lis
         write_private(folder / f"{name}.py", (_OFFLINE / name).read_bytes(), replace=True)
     write_private(folder / "trail_lines.py", Path(trail_lines.__file__).read_bytes(), replace=True)
     time = datetime.now(UTC).isoformat(timespec="seconds")
+    trail_gaps = [period.describe() for period in lost_periods_within(session, {})]
+    if moment := session.freshness.gap_from:
+        trail_gaps.append(describe_old_state(session, moment, format_local_time))
     gaps = "".join(f"\nThis file may be incomplete.\n{each}\n" for each in trail_gaps)
     template = (_OFFLINE / _README).read_text()
     words = template.format(patient=patient, time=time, network=session.genesis.body.name, gaps=gaps)

@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Iterable
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ from caretrace.answers.record import (
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json, convert_response, response_field
 from caretrace.client.lookup import call_operation, fetch_state_receipt, iter_list_entries, resolve_id_prefix
+from caretrace.client.restrictions import confirming_list
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339_from_ms
 from caretrace.client.wallet import Wallet
@@ -121,13 +123,26 @@ def erase_record(
     # The newest first: a result whose earlier version alone is erased gets a new version without that value.
     in_order = [each for each in reversed(known.versions) if each in asked]
     in_order += [each for each in asked if each not in in_order]
-    calls = [RequestErasure(IdKind.RECORD.parse(version)) for version in in_order]
     secrets = session.open(key)
-    done = commit_each(session, key, secrets, "record.request_erasure", calls) if calls else []
-    rows = [
-        {"record": version, "transaction": each.proven.transaction.id.hex(), "height": each.proven.header.height}
-        for version, each in zip(in_order, done, strict=True)
-    ]
+    rows = list[dict[str, object]]()
+
+    def request_erasure(of: list[str]) -> None:
+        calls = [RequestErasure(IdKind.RECORD.parse(version)) for version in of]
+        for version, receipt in zip(
+            of, commit_each(session, key, secrets, "record.request_erasure", calls), strict=True
+        ):
+            rows.append({"record": version, "transaction": receipt.transaction, "height": receipt.height})
+
+    def erase_new_versions() -> None:
+        listed = [each for each in fetch_record_metadata(session, record).versions if each not in versions]
+        new = [each for each in listed if _fetch_erasure(session, each).status == "not-requested"]
+        request_erasure(new[::-1])
+        versions.extend(listed)
+        asked.extend(new)
+
+    done = "The erasure of the known versions is requested."
+    with nullcontext() if only else confirming_list(session, erase_new_versions, lambda: done):
+        request_erasure(in_order)
     rows.sort(key=lambda row: asked.index(str(row["record"])))
     lines = [f"{version}  asked for; see: caretrace record erasure {version}" for version in asked]
     if forget:

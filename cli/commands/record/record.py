@@ -23,6 +23,7 @@ from caretrace.client.records import (
     retry_with_new_record_id,
     upload_record_content,
 )
+from caretrace.client.restrictions import confirming_list
 from caretrace.client.sending import encrypt_text_for_readers
 from caretrace.client.session import Session
 from caretrace.client.writing import await_commit, commit_each
@@ -455,21 +456,26 @@ def revoke_record_copy(session: Session, record_id: str, member: str, who: str |
     record = resolve_id_prefix(session, IdKind.RECORD, record_id)
     key = session.only_key(who)
     member = member.strip().lower()
-    copies = [
-        version
-        for version in fetch_record_metadata(session, record).versions
-        if member in _copies(fetch_record_metadata(session, version))
-    ]
-    # Without a copy, the ledger's refusal names the reason.
-    calls = [TakeBackCopy(IdKind.RECORD.parse(version), member) for version in copies or [record]]
-    rows = [
-        {
-            "record": IdKind.RECORD.id(receipt.event(CopyTakenBack).record),
-            "transaction": receipt.proven.transaction.id.hex(),
-            "height": receipt.proven.header.height,
-        }
-        for receipt in commit_each(session, key, session.open(key), "record.take_back", calls)
-    ]
+    rows = list[Json]()
+
+    def list_copies() -> list[str]:
+        versions = fetch_record_metadata(session, record).versions
+        return [version for version in versions if member in _copies(fetch_record_metadata(session, version))]
+
+    def take_back(versions: list[str]) -> None:
+        calls = [TakeBackCopy(IdKind.RECORD.parse(version), member) for version in versions]
+        rows.extend(
+            {
+                "record": IdKind.RECORD.id(receipt.event(CopyTakenBack).record),
+                "transaction": receipt.proven.transaction.id.hex(),
+                "height": receipt.proven.header.height,
+            }
+            for receipt in commit_each(session, key, session.open(key), "record.take_back", calls)
+        )
+
+    with confirming_list(session, lambda: take_back(list_copies()), lambda: "The known copies are taken back."):
+        # Without a copy, the ledger's refusal names the reason.
+        take_back(list_copies() or [record])
     text = "\n".join(f"{row['record']}  taken back from {member}; your trail will show its answer" for row in rows)
     note = f"{member} can fetch a new copy while a consent for share permits it; see: caretrace consent list"
     return CommandResult({"records": rows, "member": member, "status": "ok"}, text, note=note).with_sentence(

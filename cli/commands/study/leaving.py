@@ -3,12 +3,12 @@
 import time
 from dataclasses import replace
 
-from caretrace.answers.consent import Consent
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.lookup import call_operation
+from caretrace.client.restrictions import await_revocations, confirming_list
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
-from caretrace.client.writing import await_commit, sending_through_outbox
+from caretrace.client.writing import sending_through_outbox
 from caretrace.keys.did import encode_did
 from caretrace.operations.consent import CONSENTS
 from caretrace.operations.operation import OfPatient
@@ -34,51 +34,79 @@ class StudyConsents:
     """
 
     def __init__(self, session: Session, key: Key, study: str | None = None) -> None:
-        """Fetch the consents. If that fails, say so and go on: nothing may keep a patient from leaving."""
+        """Fetch the consents. A failure must not keep a patient from leaving, and ``end`` lists them again."""
         self._session = session
         self._key = key
+        self._study = study
+        self._seen = set[str]()
         self._revoked = list[str]()
         self._excluded = set[str]()
         self.studies = set[str]()
-        for consent in self._fetch():
-            named = {each for each in consent.provision.studies if study in (None, each)}
-            if named and named.issuperset(grantees(consent.provision)):
-                self._revoked.append(consent.id)
-            else:
-                named -= {each.recipient for each in consent.dormant_for if each.reason in _FINAL_REASONS}
-                self._excluded |= named
-            self.studies |= named
-
-    def _fetch(self) -> list[Consent]:
+        self._known = list[Value]()
         try:
-            self._session.require_node()
-            page, _ = call_operation(self._session, CONSENTS, OfPatient(encode_did(self._key.did)))
+            session.require_node()
+            self._known = self._list_new_endings()
         except CareTraceError as error:
             if error.exit_code in (Exit.USAGE, Exit.INTERRUPTED):
                 raise
-            self._session.mark_if_unreachable(error)
-            self._session.feedback.note(f"consents to studies may stay in force ({error.code}); repeat this later")
-            return []
-        return [each for each in page.consents if each.kind == "consent" and each.status in ("active", "pending")]
+            session.mark_if_unreachable(error)
+
+    def _list_new_endings(self) -> list[Value]:
+        """Fetch the consents. Return the payloads that end those which no earlier list had."""
+        page, _ = call_operation(self._session, CONSENTS, OfPatient(encode_did(self._key.did)))
+        revoked = list[str]()
+        excluded = set[str]()
+        for consent in page.consents:
+            if consent.kind != "consent" or consent.status not in ("active", "pending") or consent.id in self._seen:
+                continue
+            self._seen.add(consent.id)
+            named = {each for each in consent.provision.studies if self._study in (None, each)}
+            if named and named.issuperset(grantees(consent.provision)):
+                revoked.append(consent.id)
+            else:
+                named -= {each.recipient for each in consent.dormant_for if each.reason in _FINAL_REASONS}
+                excluded |= named - self._excluded
+            self.studies |= named
+        self._revoked += revoked
+        self._excluded |= excluded
+        return [
+            *(Revoke(IdKind.CONSENT.parse(each)) for each in revoked),
+            *(exclusion_from_studies(None, IdKind.STUDY.parse(each)) for each in sorted(excluded)),
+        ]
 
     def end(self, together_with: Value | None, result_fields: ResultFields) -> CommandResult:
         """Sign and send everything before waiting, so that all of it is queued if the network has no quorum."""
         session = self._session
-        payloads: list[Value] = [] if together_with is None else [together_with]
-        payloads += [Revoke(IdKind.CONSENT.parse(each)) for each in self._revoked]
-        payloads += [exclusion_from_studies(None, IdKind.STUDY.parse(each)) for each in sorted(self._excluded)]
-        studies = ", ".join(map(short_id, sorted(self.studies)))
-        if studies:
-            session.feedback.note(f"this ends your consent to {studies}. All hospitals can see that, under your DID")
-        with sending_through_outbox(session, self._key, payloads, waits=session.waits) as sent:
-            started = time.monotonic()
-            done = await_commit_result(session, sent[0], started, result_fields)
-            for transaction in sent[1:] if session.waits else ():
-                await_commit(session, transaction, started)
+        payloads = self._known if together_with is None else [together_with, *self._known]
+        self._announce(self.studies)
+        done_so_far = f"What this node knows of is {'in force' if session.waits else 'sent'}."
+        with (
+            confirming_list(session, self._end_new_consents, lambda: done_so_far),
+            sending_through_outbox(session, self._key, payloads, waits=session.waits) as sent,
+        ):
+            done = await_commit_result(session, sent[0], time.monotonic(), result_fields)
+            await_revocations(session, sent[1:] if session.waits else ())
         if together_with is None:
-            done = with_summary_sentence(done, lambda: f"{self._key.name} has left {studies}.")
+            done = with_summary_sentence(done, lambda: f"{self._key.name} has left {_format_ids(self.studies)}.")
         note = "Your consent also names others. It stays for them, and an exclusion now keeps the study out."
         return replace(done, fields=done.fields | {"revoked": self._revoked}, note=note if self._excluded else "")
+
+    def _end_new_consents(self) -> None:
+        session = self._session
+        before = set(self.studies)
+        if payloads := self._list_new_endings():
+            self._announce(self.studies - before)
+            with sending_through_outbox(session, self._key, payloads, waits=session.waits) as sent:
+                await_revocations(session, sent if session.waits else ())
+
+    def _announce(self, studies: set[str]) -> None:
+        if studies:
+            note = f"this ends your consent to {_format_ids(studies)}. All hospitals can see that, under your DID"
+            self._session.feedback.note(note)
+
+
+def _format_ids(studies: set[str]) -> str:
+    return ", ".join(map(short_id, sorted(studies)))
 
 
 def exclusion_from_studies(ward: bytes | None, *studies: bytes) -> Exclude:
