@@ -161,7 +161,12 @@ class CommandResult:
         if not warnings or self.summary is None:
             return warned
         text, summarise = self.summary
-        return replace(warned, summary=(text, lambda: replace(summarise(), mark=StatusMark.WARNING)))
+
+        def summarise_warned() -> Summary:
+            summary = summarise()
+            return summary if summary.mark is StatusMark.BAD else replace(summary, mark=StatusMark.WARNING)
+
+        return replace(warned, summary=(text, summarise_warned))
 
     def with_fields(self, **more: object) -> Self:
         """Return the result with more fields for ``--json``."""

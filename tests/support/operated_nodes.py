@@ -8,7 +8,7 @@ import json
 import threading
 import time
 import tomllib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -50,6 +50,23 @@ class Operated:
     ahead_ms: int = 0
     """How far the clock of who gives the commands is ahead of the chain's, which stands still between blocks."""
     nodes: dict[str, MemberNode] = field(default_factory=dict)
+    is_cut_off: bool = False
+    """No validator answers, which the nodes have not noticed yet."""
+    on_confirming: list[Callable[[], object]] = field(default_factory=list)
+    """Each is called once, when a node asks the validators whether it is up to date."""
+    responses: int = 0
+    """How many requests the nodes have had."""
+
+    def may_be_behind(self) -> bool:
+        """A node asks this for each request."""
+        self.responses += 1
+        return KNOWN_OUTAGE in self.why_not_ready
+
+    async def confirm_height(self) -> int | None:
+        """Stand in for the validators."""
+        while self.on_confirming:
+            self.on_confirming.pop(0)()
+        return None if self.is_cut_off or KNOWN_OUTAGE in self.why_not_ready else self.chain.kept.head.height
 
     def run(self, *arguments: str, environment: dict[str, str] | None = None, **more: Any) -> Result:
         """Run a command in this process, as a shell would."""
@@ -100,9 +117,7 @@ def operated(
     stopped = trio.Event()
     tokens: list[trio.lowlevel.TrioToken] = []
     members: dict[str, MemberNode] = {}
-
-    async def confirmed_height() -> int | None:
-        return None if KNOWN_OUTAGE in why_not_ready else chain.kept.head.header.height
+    network = Operated(folder, chain, genesis_file, why_not_ready, nodes=members)
 
     async def serve() -> None:
         for name in names:
@@ -122,8 +137,8 @@ def operated(
                     ),
                     genesis_file=genesis_file.read_bytes(),
                     why_not_ready=lambda: why_not_ready,
-                    may_be_behind=lambda: KNOWN_OUTAGE in why_not_ready,
-                    catch_up=confirmed_height,
+                    may_be_behind=network.may_be_behind,
+                    catch_up=network.confirm_height,
                     why_no_quorum=lambda: KNOWN_OUTAGE if KNOWN_OUTAGE in why_not_ready else "",
                     verify_ledger=partial(verify_open_ledger, chain.kept, chain.genesis),
                 )
@@ -137,7 +152,7 @@ def operated(
     thread.start()
     try:
         assert started.wait(PATIENCE_S), "the nodes listen"
-        yield Operated(folder, chain, genesis_file, why_not_ready, nodes=members)
+        yield network
     finally:
         tokens[0].run_sync_soon(stopped.set)
         thread.join()

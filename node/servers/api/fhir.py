@@ -372,10 +372,15 @@ class FhirRoutes:
             period = cut.as_period()
             tags.append({"system": LOST_PERIOD, "code": f"{period.from_}/{period.until}", "display": period.describe()})
         if known_until := search.request.scope.get(KNOWN_UNTIL):
-            tags.append({"system": KNOWN_UNTIL_TAG, "code": known_until, "display": describe_known_until(known_until)})
+            tags.append(known_until_tag(known_until))
         if not tags:
             return {"resourceType": "Bundle", "type": "searchset"}
         return {"resourceType": "Bundle", "meta": {"tag": tags}, "type": "searchset"}
+
+
+def known_until_tag(known_until: str) -> dict[str, str]:
+    """Return the tag of a Bundle from a node that may be behind."""
+    return {"system": KNOWN_UNTIL_TAG, "code": known_until, "display": describe_known_until(known_until)}
 
 
 class _Search(NamedTuple):

@@ -60,6 +60,7 @@ from node.servers.gateway.capabilities import (
     parse_request_target,
 )
 from node.servers.gateway.consent import ConsentDraftStore, ConsentHandlers
+from node.servers.gateway.known_until import with_known_until
 from node.servers.gateway.large_records import LargeRecordSpool
 from node.servers.gateway.patient_identity import cross_reference_patient_ids, match_patient
 from node.servers.gateway.people import (
@@ -208,6 +209,7 @@ class FhirGateway(Authenticator):
             await send({**message, "body": b""} if "body" in message else message)  # The header keeps its length.
 
         if scope["type"] == "http":
+            scope["old_responses"] = self._node.old_responses
             await self._gate(scope, receive, without_body if scope["method"] == "HEAD" else send)
 
     @override
@@ -276,14 +278,20 @@ class FhirGateway(Authenticator):
         declared = scope["declared"]
         with closing(LargeRecordSpool(self._folder)) as large:
             response = await (self._open[declared](request) if declared.anybody else self._interact(request, large))
-            await (await large.expand_placeholders(response))(scope, receive, send)
+            await (await large.expand_placeholders(self._marked(request, response)))(scope, receive, send)
 
     async def _answer_error(self, request: Request, error: Exception) -> Response:
         if not isinstance(error, ProblemError):
             log.error("%s %s failed", request.method, request.url.path, exc_info=error)
             error = ProblemError(500, "gateway.failed", "internal error in the gateway; see its log")
         request.scope["problem"] = error.code
-        return self._refused(error)
+        return self._marked(request, self._refused(error))
+
+    def _marked(self, request: Request, response: Response) -> Response:
+        """Say if the node was behind during a request. Callers share requests to the node, so each response counts."""
+        if self._node.old_responses == request.scope["old_responses"]:
+            return response
+        return with_known_until(response, self._node.known_until)
 
     def _refused(self, problem: ProblemError) -> Response:
         response = problem.response("/fhir")

@@ -145,9 +145,17 @@ def _check_depth(value: Any) -> None:
     raise ProblemError(400, "fhir.invalid", f"the resource is nested deeper than {JSON_DEPTH_MAX} levels")
 
 
+class FhirResponse(Response):
+    """A response that keeps its ``resource``, so that the gateway can add to it."""
+
+    def __init__(self, resource: Resource, status: int, headers: Mapping[str, str]) -> None:
+        super().__init__(write_json(resource), status, headers, FHIR_MEDIA_TYPE)
+        self.resource = resource
+
+
 def fhir_response(resource: Resource, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
     """Return a response with a resource. No proxy may cache it, because only this caller may see it."""
-    return Response(write_json(resource), status, {"cache-control": "no-store", **(headers or {})}, FHIR_MEDIA_TYPE)
+    return FhirResponse(resource, status, {"cache-control": "no-store", **(headers or {})})
 
 
 def version_headers(meta: Mapping[str, Any]) -> dict[str, str]:

@@ -17,6 +17,7 @@ import h11
 import msgspec
 import trio
 
+from caretrace.answers.status import KNOWN_UNTIL_HEADER
 from caretrace.protocol.versions import OWN_VERSION, PROTOCOL_HEADER
 from node.formats.fhir.elements import FIELD
 from node.servers.api.responses import RETRY_AFTER_S, ProblemError
@@ -266,6 +267,10 @@ class TokenSocketClient:
     def __init__(self, path: Path) -> None:
         self._connections = ConnectionPool(path)
         self._turns: dict[tuple[str, int], _CallerLimiter] = {}
+        self.old_responses = 0
+        """How many responses have said that the node may be behind."""
+        self.known_until = ""
+        """The time in the last of them."""
 
     async def send(
         self,
@@ -295,6 +300,9 @@ class TokenSocketClient:
         async with self._turn(token, concurrency, deadline):
             while True:
                 response = await self._connections.exchange(method, target, headers, body, sink)
+                if known_until := response.headers.get(KNOWN_UNTIL_HEADER.lower()):
+                    self.old_responses += 1
+                    self.known_until = known_until
                 wait_s = response_to_problem(response).retry_after_s or RETRY_AFTER_S if response.status == _BUSY else 0
                 if response.status != _BUSY or trio.current_time() + wait_s > deadline:
                     return response
