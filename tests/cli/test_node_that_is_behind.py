@@ -53,7 +53,11 @@ def newest_block(network: Operated) -> datetime:
 
 # --- Every result says it ---------------------------------------------------------------------------------------------
 
-SILENT = {"ledger follow": "it does not end", "web": "it does not end, and its pages say it"}
+NOT_RUN = {
+    "ledger follow": "it does not end",
+    "ledger prune": "these nodes cannot prune",
+    "web": "it does not end, and its pages say it",
+}
 SIGNED_READS = ("access show", "consent check", "consent requests", "consent research show", "mail show")
 
 
@@ -79,9 +83,9 @@ def test_every_reading_command_says_that_its_node_may_be_behind(network, monkeyp
 
     for name, example in reading_commands():
         # A command that takes a home checks the hospital's other systems, which this network does not have.
-        if name in SILENT or "--home" in example:
+        if name in NOT_RUN or "--home" in example:
             continue
-        words = [real.get(word, word) for word in shlex.split(re.sub(r"--node \w+", "", example))]
+        words = [real.get(word, word) for word in shlex.split(re.sub(r"--(node|until) \S+", "", example))]
         responses = network.responses
         height = network.chain.kept.head.height
         done = network.run(*words, "--node", "north", "--json")

@@ -227,7 +227,7 @@ def end_rule(session: Session, patient: str | None, who: str | None) -> CommandR
     ending = SetResearchRule(None) if has_rule or not consents.studies else None
 
     def left(committed: Receipt) -> dict[str, object]:
-        by_rule = committed.event(ResearchRuleEnded).left if ending else ()
+        by_rule = [study for ended in committed.events_of(ResearchRuleEnded) for study in ended.left]
         return {"left": [*dict.fromkeys([*map(IdKind.STUDY.id, by_rule), *before, *sorted(consents.studies)])]}
 
     done = consents.end(ending, left)

@@ -474,8 +474,14 @@ def revoke_record_copy(session: Session, record_id: str, member: str, who: str |
         )
 
     with confirming_list(session, lambda: take_back(list_copies()), lambda: "The known copies are taken back."):
-        # Without a copy, the ledger's refusal names the reason.
-        take_back(list_copies() or [record])
+        try:
+            # Without a copy, the ledger's refusal names the reason.
+            take_back(list_copies() or [record])
+        except CareTraceError as error:
+            # The node has the block of that refusal now, and with it perhaps the copy of another version.
+            if error.code not in ("record.no_copy", "record.taken_back_before") or not (copies := list_copies()):
+                raise
+            take_back(copies)
     text = "\n".join(f"{row['record']}  taken back from {member}; your trail will show its answer" for row in rows)
     note = f"{member} can fetch a new copy while a consent for share permits it; see: caretrace consent list"
     return CommandResult({"records": rows, "member": member, "status": "ok"}, text, note=note).with_sentence(

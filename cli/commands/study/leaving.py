@@ -21,6 +21,7 @@ from cli.lookup import grantees
 from cli.writing import ResultFields, await_commit_result, with_summary_sentence
 
 _FINAL_REASONS = ("withdrawn", "new-version")
+_NOTHING_TO_END = ("research.no_rule", "study.already_withdrawn", "consent.already_revoked")
 
 
 class StudyConsents:
@@ -75,6 +76,20 @@ class StudyConsents:
         ]
 
     def end(self, together_with: Value | None, result_fields: ResultFields) -> CommandResult:
+        """Send a withdrawal or the end of a rule, and end the consents."""
+        try:
+            return self._send(together_with, result_fields)
+        except CareTraceError as error:
+            if error.receipt is None or error.code not in _NOTHING_TO_END:
+                raise
+            # The node has the block of that refusal now, and with it perhaps a consent that it did not know.
+            self._seen, self._revoked, self._excluded = set(), [], set()
+            self._known = self._list_new_endings()
+            if not self._known:
+                raise
+        return self._send(None, result_fields)
+
+    def _send(self, together_with: Value | None, result_fields: ResultFields) -> CommandResult:
         """Sign and send everything before waiting, so that all of it is queued if the network has no quorum."""
         session = self._session
         payloads = self._known if together_with is None else [together_with, *self._known]

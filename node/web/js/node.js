@@ -20,6 +20,10 @@ function setCutOff(is) {
   isCutOff = is;
 }
 
+let tellBehind = () => {};
+/** Have somebody told the time of the node's newest block, with each response of a node that may be behind. */
+export const whenBehind = (tell) => { tellBehind = tell; };
+
 /** Take the time from the node's answer: what is signed has to be of now, and the clock of a phone may be wrong. */
 async function reachOpen(path) {
   const before = Date.now();
@@ -34,6 +38,8 @@ async function reach(path, options) {
   const answer = await fetch(path, { credentials: 'same-origin', redirect: 'error', ...options }).catch(() => null);
   if (!answer) throw new Trouble('node.unreachable', `no answer to ${path.split('?')[0]}`);
   setCutOff(false);
+  const knownUntil = answer.headers.get('caretrace-known-until');
+  if (knownUntil) tellBehind(knownUntil);
   return answer;
 }
 
@@ -98,7 +104,7 @@ export const isPassing = ({ code, status }) =>
  * Ask the node, signed by a person. What failed for a while is asked again: the node is busy or restarts, or the
  * device's clock was set. Everything that is asked may be asked twice: a transaction counts once, by its id.
  */
-export async function ask(me, method, path, { body = null, type = 'application/msgpack' } = {}) {
+export async function ask(me, method, path, { body = null, type = 'application/msgpack', triesMax = TRIES_MAX } = {}) {
   let clockTries = 0;
   for (let tries = 1; ; tries += 1) {
     try {
@@ -113,7 +119,7 @@ export async function ask(me, method, path, { body = null, type = 'application/m
       await me.onRefused?.(error);
       // Right after a restart the node refuses what was signed before it.
       const isOfClock = error.code === 'signature.invalid' && clockTries < CLOCK_TRIES_MAX;
-      if (!isOfClock && !(isPassing(error) && tries < TRIES_MAX)) throw error;
+      if (!isOfClock && !(isPassing(error) && tries < triesMax)) throw error;
       if (error.code === 'node.unreachable') setCutOff(true);
       await pause(isOfClock ? clockTries : Math.min(Number(error.after) || tries / 2, 5));
       if (!isOfClock) continue;

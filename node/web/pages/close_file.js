@@ -3,12 +3,14 @@ import { LETTERS, parseDid, rawId } from '../js/bytes.js';
 import { commit, proven, provision, required, submit } from '../js/ledger.js';
 import { sendRequest } from '../js/messages.js';
 import { get, getAll } from '../js/node.js';
+import { restrict } from '../js/restrictions.js';
 import { words } from '../words/words.js';
 import { actorsOf, isStanding } from './names.js';
 import { atChart, otherChartLines } from './own_charts.js';
 import { doing, h, say, summary, sure } from './view.js';
 
 /** @typedef {import('../js/account.js').ActivatedChart} ActivatedChart */
+/** @typedef {{ activated: ActivatedChart[], number: number, missed: string[] }} Closing the records so far, and the sentences of `askToErase` */
 
 // The same as CLOSING in caretrace/protocol/consent.py.
 const ACTIONS = ['read', 'correct', 'share'];
@@ -57,6 +59,9 @@ async function eraseAll(here) {
 }
 
 /** @param {any} here */
+const rulesOf = ({ me, patient }) => getAll(me, '/v1/consents', { patient }, 'consents', 'before');
+
+/** @param {any} here */
 const excludeEverybody = ({ me, network, patient }) => commit(me, network, 'consent.exclude', {
   provision: provision({ effect: 'deny', actions: ACTIONS }), emergency: true, patient: patient === me.did ? null : parseDid(patient), dated: null,
 });
@@ -64,20 +69,30 @@ const excludeEverybody = ({ me, network, patient }) => commit(me, network, 'cons
 /**
  * Erase a closed chart. Then close and erase those that its patient has activated.
  * @param {any} here
- * @param {ActivatedChart[]} activated
+ * @param {Closing} progress
  */
-async function eraseAccount(here, activated) {
-  const hospitals = await eraseAll(here);
-  let number = hospitals.length;
-  const missed = [await askToErase(here, [...new Set(hospitals)], null, {})];
-  for (const { patient } of activated) {
+async function eraseAccount(here, progress) {
+  for (const patient of [here.patient, ...progress.activated.map((chart) => chart.patient)]) {
     const there = atChart(here, patient);
-    if (!(await getAll(here.me, '/v1/consents', { patient }, 'consents', 'before')).some(isClosing)) await excludeEverybody(there);
+    if (patient !== here.patient && !(await rulesOf(there)).some(isClosing)) await excludeEverybody(there);
     const holders = await eraseAll(there);
-    number += holders.length;
-    missed.push(await askToErase(there, [...new Set(holders)], null, {}));
+    const missed = await askToErase(there, [...new Set(holders)], null, {});
+    progress.number += holders.length;
+    progress.missed.push(missed);
   }
-  return { number, missed };
+}
+
+/**
+ * Close and erase what the page did not know. If she has opened the file again since, do nothing, and return true.
+ * @type {import('../js/restrictions.js').SendRest}
+ */
+export async function closeListed(here, subject, untilMs) {
+  const rules = await rulesOf(here);
+  const others = await Promise.all(subject.activated.map((/** @type {ActivatedChart} */ { patient }) => rulesOf(atChart(here, patient))));
+  if ([...rules, ...others.flat()].some(({ emergency, ended }) => emergency && Date.parse(ended) > untilMs)) return true;
+  if (!rules.some(isClosing)) await excludeEverybody(here);
+  await eraseAccount(here, subject);
+  return false;
 }
 
 /**
@@ -120,11 +135,15 @@ export async function closing(here, consents, activated) {
   const kept = others.length ? [words('close.notAll'), ...others].join(' ') : '';
   const close = doing(async () => {
     say(words('app.signing'));
-    if (!isClosed) await excludeEverybody(here);
+    const subject = { activated, number: 0, missed: [] };
+    async function closeShown() {
+      if (!isClosed) await excludeEverybody(here);
+      await eraseAccount(here, subject);
+    }
     // If an erasure fails, the page must already show the exclusion.
-    const { number, missed } = await eraseAccount(here, activated).finally(() => here.show());
-    const warnings = [...missed, kept].filter(Boolean);
-    say([words('close.done', { number }), ...warnings].join(' '), warnings.length > 0);
+    const isFinished = await restrict(here, { kind: 'close', subject }, closeShown, closeListed).finally(() => here.show());
+    const warnings = [...subject.missed, kept, !isFinished && words('unfinished.said')].filter(Boolean);
+    say([words('close.done', { number: subject.number }), ...warnings].join(' '), warnings.length > 0);
   });
   const told = isClosed ? ['isClosed'] : ['what', 'danger', 'stays', ...isOwn ? [] : ['guardian']];
   return h('div', { id: 'close-file' }, summary(words('close.title'), h('div', { class: 'stack' },

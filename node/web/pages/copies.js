@@ -4,6 +4,7 @@ import { LETTERS, rawId, typedId } from '../js/bytes.js';
 import { callOf, commit } from '../js/ledger.js';
 import { get } from '../js/node.js';
 import { left } from '../js/outbox.js';
+import { restrict } from '../js/restrictions.js';
 import { words, wordsWith } from '../words/words.js';
 import { counted } from './names.js';
 import { doing, h, lead, nothing, say, sure } from './view.js';
@@ -32,8 +33,24 @@ export async function show(here) {
   ];
 }
 
+/** All calls go into the outbox at once, so that a closed page loses none. One refusal must not hide the others' result. */
+async function takeBackAll({ me, network }, member, copies) {
+  const ends = await Promise.allSettled(copies.map(({ record }) => commit(me, network, TAKE_BACK, { record: rawId(LETTERS.record, record), member })));
+  const failed = ends.find(({ status }) => status === 'rejected');
+  if (failed) throw failed.reason;
+}
+
+/** Take back the copies that the page did not know. */
+export async function takeBackListed(here, { member }, untilMs) {
+  const copies = copiesOf(await (await Account.load(here)).list('records')).get(member) ?? [];
+  const kept = copies.filter((copy) => !copy.taken_back.includes(member));
+  const earlier = kept.filter(({ time }) => !(Date.parse(time) > untilMs));
+  await takeBackAll(here, member, earlier);
+  return earlier.length < kept.length;
+}
+
 function card(here, member, copies, canTakeBack) {
-  const { me, network, names } = here;
+  const { me, names } = here;
   const hospital = names.hospital(member);
   const signed = new Set(left(me).map(callOf).filter(({ method, args }) => method === TAKE_BACK && args.member === member)
     .map(({ args }) => typedId(LETTERS.record, args.record)));
@@ -42,13 +59,9 @@ function card(here, member, copies, canTakeBack) {
   const unsigned = kept.filter(({ record }) => !signed.has(record));
   const takeBack = doing(async () => {
     say(words('app.signing'));
-    // All calls go into the outbox at once, so that a closed page loses none. One refusal must not hide the others' result.
-    const ends = await Promise.allSettled(unsigned.map(({ record }) =>
-      commit(me, network, TAKE_BACK, { record: rawId(LETTERS.record, record), member })));
-    await here.show();
-    const failed = ends.find(({ status }) => status === 'rejected');
-    if (failed) throw failed.reason;
-    say(words('copies.done', { hospital }));
+    const wish = { kind: 'copies', subject: { member, name: hospital } };
+    const isFinished = await restrict(here, wish, () => takeBackAll(here, member, unsigned), takeBackListed).finally(() => here.show());
+    say(isFinished ? words('copies.done', { hospital }) : words('unfinished.said'), !isFinished);
   });
   const said = (key, some) => some.length > 0 && h('p', {}, wordsWith(key, { hospital: h('strong', {}, hospital), what: counted(some) }));
   const mayTakeBack = canTakeBack && here.offers('allowed') && unsigned.length > 0;

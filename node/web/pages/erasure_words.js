@@ -28,9 +28,9 @@ async function awaitingReview(here, { id, record, outcome, time, patient }) {
  */
 function offerErasure(here, id, record, why) {
   const erase = doing(async () => {
-    await eraseVersions(here, record);
+    const isFinished = await eraseVersions(here, record);
     await here.show();
-    say(words('requesting.erased'));
+    say(words(isFinished ? 'requesting.erased' : 'unfinished.said'), !isFinished);
   });
   return html`<div class="stack"><p>${why} ${words('requesting.eraseDanger')}</p>${sure(`erase-${id}`, words('records.erase'), words('requesting.erase'), erase)}</div>`;
 }

@@ -4,6 +4,7 @@ import { list } from '../js/fhir.js';
 import { commit } from '../js/ledger.js';
 import { newRequestId, sendRequest, WORDS_MAX } from '../js/messages.js';
 import { get, getAll, nowS } from '../js/node.js';
+import { restrict } from '../js/restrictions.js';
 import { sealWords } from '../js/seals.js';
 import { loadMoreWords, loadWordsOf, time, words } from '../words/words.js';
 import { askToErase, eraseRecords, mayErase } from './close_file.js';
@@ -147,23 +148,36 @@ export async function askForErasure(here, record, title, file) {
     <button class="grave wide">${words('requesting.erase')}</button>`,
   async (form) => {
     // The ledger comes first: the record must close also while its hospital is offline.
-    await eraseVersions(here, record);
+    const isFinished = await eraseVersions(here, record);
     const missed = await askToErase(atChart(here, patient), [hospital], record, { words: typed(form, 'words'), about: shortened(title) });
-    return { told: `${words('requesting.erased')} ${missed}`.trim(), isWrong: Boolean(missed) };
+    return { told: `${words(isFinished ? 'requesting.erased' : 'unfinished.said')} ${missed}`.trim(), isWrong: Boolean(missed) || !isFinished };
   });
 }
 
 /**
+ * Ask for the erasure of a record in all versions. Return whether the node has confirmed that it knows them all.
  * @param {any} here
  * @param {string} record
  */
-export async function eraseVersions(here, record) {
+export function eraseVersions(here, record) {
+  const subject = { record, asked: [] };
+  return restrict(here, { kind: 'erase', subject }, () => eraseListed(here, subject), eraseListed);
+}
+
+/**
+ * Erase the versions that the node lists, and add them to `asked`.
+ * @param {any} here
+ * @param {{ record: string, asked: string[] }} subject
+ */
+export async function eraseListed(here, { record, asked }) {
   const { versions } = await get(here.me, `/v1/records/${record}`);
   const all = await Promise.all(versions.map((/** @type {string} */ each) => get(here.me, `/v1/records/${each}/erasure`)));
   const open = all.filter(({ requested }) => !requested).map((each) => each.record);
   const leftBehind = new Set(all.flatMap((each) => each.also_stored_as ?? []));
   // The newest first: a result whose earlier version alone is erased gets a new version without that value.
-  await eraseRecords(here, [...open.reverse(), ...leftBehind]);
+  const records = [...open.reverse(), ...leftBehind].filter((each) => !asked.includes(each));
+  await eraseRecords(here, records);
+  asked.push(...records);
 }
 
 /** @type {(here: any, record: string, title: string, file: RecordFile) => Promise<void>} It needs the whole summary, which complaints do not. */

@@ -4,7 +4,7 @@ import { get, getAccesses, getAll, nowS } from '../js/node.js';
 import { fetchFile, fetchResults, GENERAL, isNonProfit, joinedIn, MEDICAL, NO_PROFIT, setRule, UNRESTRICTED, withdraw } from '../js/research.js';
 import { day, listed, words } from '../words/words.js';
 import { hasRead, isStanding, namedKinds } from './names.js';
-import { changedStudiesOf, consentsEnrol, consentTo, endStudyConsents, studiesOf } from './study_consents.js';
+import { changedStudiesOf, consentsEnrol, consentTo, leaveStudies, studiesOf } from './study_consents.js';
 import { choice, doing, h, lead, nothing, part, say, several, summary as fold, sure } from './view.js';
 
 /**
@@ -225,10 +225,12 @@ function questions(here, isSet, rule, consents) {
     }
     say(words('app.signing'));
     const modifiers = answers.get('profit') === 'no' ? [NO_PROFIT] : [];
-    if (isNone) await Promise.all([isSet && setRule(here.me, here.network, null), endStudyConsents(here, consents)]);
+    let isFinished = true;
+    if (isNone) isFinished = await leaveStudies(here, consents, () => isSet && setRule(here.me, here.network, null));
     else await setRule(here.me, here.network, { permission, modifiers, categories });
     await here.show();
-    say(words(isNone ? 'research.ended' : 'research.saved'));
+    if (isFinished) say(words(isNone ? 'research.ended' : 'research.saved'));
+    else say(words('unfinished.said'), true);
   });
   return h('form', { class: 'card stack part', id: 'research', onchange: unfold, onsubmit: save },
     isSet && !now && h('p', {}, h('strong', {}, words(!rule ? 'research.closedRule' : rule.studies.length ? 'research.onlyChosen' : 'research.otherRule'))),
@@ -249,10 +251,10 @@ function card(here, about, { takesPart, isPaused, isGranted, hasLeft, hasChanged
   const [exports, reads] = [lines.filter(({ action }) => action === EXPORT), lines.filter(hasRead)];
   const leave = doing(async () => {
     say(words('app.signing'));
-    const withdrawal = !hasLeft && withdraw(here.me, here.network, about.study, rawId(LETTERS.study, about.study));
-    await Promise.all([withdrawal, endStudyConsents(here, consents, about.study)]);
+    const withdrawal = () => !hasLeft && withdraw(here.me, here.network, about.study, rawId(LETTERS.study, about.study));
+    const isFinished = await leaveStudies(here, consents, withdrawal, about.study);
     await here.show();
-    say(words('research.left'));
+    say(words(isFinished ? 'research.left' : 'unfinished.said'), !isFinished);
   });
   const exported = about.plan.include.length ? 'research.exportedIf' : 'research.exported';
   const isOpen = ['open', 'approved'].includes(about.status) && !about.leaderless;

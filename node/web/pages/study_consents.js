@@ -1,7 +1,10 @@
 // A patient's consents to studies: giving one, and ending them when the patient leaves. cli/commands/study/leaving.py does the same.
 import { LETTERS, parseDid, rawId } from '../js/bytes.js';
 import { grant, provision, revoke } from '../js/ledger.js';
-import { get } from '../js/node.js';
+import { get, getAll } from '../js/node.js';
+import { setRule } from '../js/research.js';
+import { restrict } from '../js/restrictions.js';
+import { isStanding } from './names.js';
 import { exclude } from './sharing/actions.js';
 
 const PARTICIPATION_SINCE = 7;
@@ -51,12 +54,42 @@ export function consentTo({ me, network, patient }, { study, version, categories
 }
 
 /**
+ * Leave one study, or all. Return whether the node has confirmed that it knows all consents.
+ * @param {any} here
+ * @param {any[]} shown the consents in force, as the page has them
+ * @param {() => unknown} withdraw sends the withdrawal, or the end of the rule
+ * @param {string} [only]
+ */
+export function leaveStudies(here, shown, withdraw, only) {
+  const subject = { only, shown: shown.map(({ consent }) => consent) };
+  return restrict(here, { kind: 'study', subject }, () => Promise.all([withdraw(), endStudyConsents(here, shown, only)]), leaveListed);
+}
+
+/**
+ * End the consents, and the rule, that the page did not know. Return whether a later one stays.
+ * @type {import('../js/restrictions.js').SendRest}
+ */
+export async function leaveListed(here, { only, shown }, untilMs) {
+  const { me, network, patient } = here;
+  const isEarlier = (/** @type {{ time: string }} */ { time }) => !(Date.parse(time) > untilMs);
+  const [rules, { rule }] = await Promise.all([
+    getAll(me, '/v1/consents', { patient }, 'consents', 'before'),
+    only ? { rule: null } : get(me, `/v1/research/${patient}`),
+  ]);
+  const added = rules.filter((each) => each.kind === 'consent' && isStanding(each) && !shown.includes(each.consent)
+    && each.provision.studies.some((/** @type {string} */ study) => !only || study === only));
+  const hasRule = rule?.status === 'set';
+  await Promise.all([hasRule && isEarlier(rule) && setRule(me, network, null), endStudyConsents(here, added.filter(isEarlier), only)]);
+  return !added.every(isEarlier) || (hasRule && !isEarlier(rule));
+}
+
+/**
  * End the consents to one study, or to all. One that also names others stays for them, and an exclusion keeps the study out.
  * @param {any} here
  * @param {any[]} consents
  * @param {string} [only]
  */
-export function endStudyConsents(here, consents, only) {
+function endStudyConsents(here, consents, only) {
   const isLeft = (/** @type {string} */ study) => !only || study === only;
   const isOnlyForThem = (/** @type {any} */ { provision: { studies, practitioners, members, roles, care_teams: teams } }) =>
     studies.length > 0 && studies.every(isLeft) && ![practitioners, members, roles, teams].flat().length;

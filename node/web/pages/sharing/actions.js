@@ -1,13 +1,15 @@
 // How a patient changes who may read: share, stop, and the exclusion behind Block and Hide.
-import { isSameProvision, toSign } from '../../js/account.js';
+import { Account, isSameProvision, toSign } from '../../js/account.js';
 import { LETTERS, parseDid, rawId } from '../../js/bytes.js';
 import { commit, finish, grant, provision as provisionOf, revoke } from '../../js/ledger.js';
+import { restrict } from '../../js/restrictions.js';
+import { isStanding } from '../names.js';
 import { extendNewConsent } from '../own_charts.js';
-import { AccessList } from './access_list.js';
 import { pendingGrants } from './pending_grants.js';
 import { recipientsOf } from './recipients.js';
 
 /** @typedef {import('../../js/account.js').Rule} Rule */
+/** @typedef {import('./access_list.js').AccessList} AccessList */
 
 /** @param {Rule} consent */
 const withCopies = ({ consent, copies }) => [consent, ...copies];
@@ -29,22 +31,33 @@ export const exclude = ({ me, network, patient }, denied) => commit(me, network,
 });
 
 /**
- * End all consents to a recipient, in all charts. Return the list as the ledger has it afterwards.
+ * End all consents to a recipient, in all charts. Return whether the node has confirmed that it knows them all.
  * @param {any} here
  * @param {AccessList} shown
  * @param {string} recipient
+ * @param {string} name what the page calls them
  */
-export async function stopSharing(here, shown, recipient) {
-  await revokeAll(here, shown.consentsTo(recipient).flatMap(withCopies));
-  // A grant can be revoked only once it has committed. One that fails either gives no access, or stays pending in the list.
-  const pending = pendingGrants(here.me, shown.account.charts).filter(({ recipients, isGivenUp }) => !isGivenUp && recipients.includes(recipient));
-  await Promise.allSettled(pending.map((entry) => finish(here.me, here.network, entry)));
-  const list = await AccessList.load(here);
-  // The outbox or another device may have added one since the page was drawn. One that names others too needs its own preview.
-  const added = list.consentsTo(recipient).filter(({ provision }) => recipientsOf(provision).length === 1);
-  if (!added.length) return list;
-  await revokeAll(here, added.flatMap(withCopies));
-  return AccessList.load(here);
+export function stopSharing(here, shown, recipient, name) {
+  async function stopShown() {
+    await revokeAll(here, shown.consentsTo(recipient).flatMap(withCopies));
+    // A grant can be revoked only once it has committed. One that fails either gives no access, or stays pending in the list.
+    const pending = pendingGrants(here.me, shown.account.charts).filter(({ recipients, isGivenUp }) => !isGivenUp && recipients.includes(recipient));
+    await Promise.allSettled(pending.map((entry) => finish(here.me, here.network, entry)));
+  }
+  return restrict(here, { kind: 'stop', subject: { recipient, name } }, stopShown, stopListed);
+}
+
+/**
+ * End the consents that the outbox or another device has added since the page was drawn. Return whether some stay.
+ * @type {import('../../js/restrictions.js').SendRest}
+ */
+export async function stopListed(here, { recipient }, untilMs) {
+  const rules = await (await Account.load(here)).allRules();
+  const consents = rules.filter((rule) => rule.kind === 'consent' && isStanding(rule) && recipientsOf(rule.provision).includes(recipient));
+  // One that names others too needs its own preview.
+  const ending = consents.filter(({ provision, time }) => recipientsOf(provision).length === 1 && Date.parse(time) <= untilMs);
+  await revokeAll(here, ending.flatMap(withCopies));
+  return ending.length < consents.length;
 }
 
 /**

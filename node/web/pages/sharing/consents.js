@@ -11,6 +11,7 @@ import { named, peopleOf, plainKinds, sentence, termsOf } from '../provisions.js
 import { factList, smallPrint } from '../rows.js';
 import { omittedKinds } from '../scope.js';
 import { h, say, summary } from '../view.js';
+import { AccessList } from './access_list.js';
 import { stopSharing } from './actions.js';
 import { consequence } from './consequence.js';
 import { exceptedFor } from './hidden.js';
@@ -18,7 +19,6 @@ import { exceptionsOf, isChangeable, kindOf, nameOf, recipientsOf, withoutCovere
 import { addressOf, dormantWords, groundsNote, originOf, untilOf } from './sentences.js';
 
 /**
- * @typedef {import('./access_list.js').AccessList} AccessList
  * @typedef {{ reads: any[], isComplete: boolean }} LastReads the newest read of each person, the newest first
  */
 
@@ -170,7 +170,12 @@ export function isStopping({ me }, list, recipient) {
  */
 function stopping(here, list, recipient, { isIdle, mayStayByRule }) {
   async function stop() {
-    const after = await stopSharing(here, list, recipient);
+    if (!await stopSharing(here, list, recipient, nameOf(here, recipient))) {
+      await here.show();
+      say(words('unfinished.said'), true);
+      return;
+    }
+    const after = await AccessList.load(here);
     if (!isNameable(recipient)) {
       await here.go('allowed');
       say(words('stop.ended'));

@@ -67,7 +67,8 @@ async def test_the_gateway_warns_in_each_bundle_and_only_during_the_outage(outag
     chain.grant(PIA, OF_SOUTH)
     get = await login(south)
     patient = SEARCH.partition("?")[2]
-    searches = [SEARCH, f"Consent?{patient}", f"Patient/{patient.partition('=')[2]}/$everything"]
+    identifier = patient.removeprefix("patient.")
+    searches = [SEARCH, f"Consent?{patient}", f"AuditEvent?{patient}", f"Patient/$everything?{identifier}"]
 
     async def marks(path: str) -> tuple[bool, int, int]:
         response = await get(path)
@@ -77,6 +78,7 @@ async def test_the_gateway_warns_in_each_bundle_and_only_during_the_outage(outag
 
     outage.append("it catches up")
     assert [await marks(path) for path in searches] == [(True, 1, 1)] * len(searches)
+    assert await marks(f"Patient/$summary?{identifier}") == (True, 0, 1)
     assert await marks(record) == (True, 0, 0)
     assert KNOWN_UNTIL_HEADER in (await get("Observation/unknown")).headers
     outage.clear()

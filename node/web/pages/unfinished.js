@@ -1,0 +1,105 @@
+// Shows the restrictions that the node could not confirm on top of every page, and finishes them when it can (js/restrictions.js).
+import { isPassing, pause } from '../js/node.js';
+import { forgetJob, isConfirmed, jobsLeft, whenLeft } from '../js/restrictions.js';
+import { loadMoreWords, words } from '../words/words.js';
+import { doing, h, say, troubleWords } from './view.js';
+
+/** @typedef {import('../js/restrictions.js').Job} Job */
+
+const AGAIN_S = 5;
+
+/** @type {Record<Job['kind'], () => Promise<import('../js/restrictions.js').SendRest>>} */
+const SEND_REST = {
+  stop: async () => (await import('./sharing/actions.js')).stopListed,
+  study: async () => (await import('./study_consents.js')).leaveListed,
+  copies: async () => (await import('./copies.js')).takeBackListed,
+  erase: async () => (await import('./request_forms.js')).eraseListed,
+  close: async () => (await import('./close_file.js')).closeListed,
+};
+
+let isWorking = false;
+
+/**
+ * Draw the signed-in person's jobs into `place`, now and whenever one is left. `refresh` shows the page again.
+ * @param {any} here
+ * @param {HTMLElement} place
+ * @param {() => Promise<unknown>} refresh
+ */
+export function watchJobs(here, place, refresh) {
+  const left = () => (here.me ? jobsLeft(here.me) : []);
+
+  async function draw() {
+    if (left().length) await loadMoreWords().catch(() => null); // The next round tries again.
+    const shown = [...place.querySelectorAll('article')].map(({ dataset }) => dataset.unfinished);
+    // Drawing the same cards again would take the focus away, and make screen readers repeat them.
+    if (String(shown) !== String(left().map(({ key }) => key))) place.replaceChildren(...left().map((job) => card(here, job, draw)));
+    place.hidden = !place.childElementCount;
+  }
+
+  async function work() {
+    await draw();
+    if (isWorking) return;
+    isWorking = true;
+    try {
+      while (left().length) {
+        const { me } = here;
+        const results = await isConfirmed(me) ? await Promise.all(left().map((job) => finish(here, job))) : [];
+        await draw();
+        const told = results.filter((each) => each !== null);
+        if (told.length && here.me === me) {
+          await refresh();
+          say([...new Set(told.map(({ text }) => text))].join(' '), told.some(({ isWrong }) => isWrong));
+        }
+        if (left().length) await pause(AGAIN_S);
+      }
+    } finally {
+      isWorking = false;
+    }
+  }
+
+  whenLeft(work);
+  return work();
+}
+
+/**
+ * Send the rest of a job. Return what to tell, or null if it has to be tried again.
+ * @param {any} here
+ * @param {Job} job
+ */
+async function finish(here, job) {
+  // Somebody else may sign in meanwhile, and she may act for another patient now.
+  const there = Object.create(here, { me: { value: here.me }, patient: { value: job.patient } });
+  const sendRest = await Promise.all([SEND_REST[job.kind](), here.verify()]).then(([loaded]) => loaded, () => null);
+  if (!sendRest) return null;
+  try {
+    const hasLeftSome = await sendRest(there, job.subject, job.untilMs) === true;
+    forgetJob(job);
+    return { text: words(hasLeftSome ? 'unfinished.doneButSome' : 'unfinished.done'), isWrong: hasLeftSome };
+  } catch (/** @type {any} */ error) {
+    if (isPassing(error)) return null;
+    forgetJob(job);
+    return { text: words('app.unfinished', { why: troubleWords(error) }), isWrong: true };
+  }
+}
+
+/**
+ * @param {any} here
+ * @param {Job} job
+ * @param {() => Promise<void>} draw
+ */
+function card({ names, hospitals }, job, draw) {
+  /** @type {string[]} */
+  const members = hospitals.hospitals.map((/** @type {{ member: string }} */ { member }) => member);
+  const others = members.filter((member) => member !== hospitals.member).slice(0, 3);
+  const giveUp = doing(() => {
+    forgetJob(job);
+    return draw();
+  });
+  return h('article', { class: 'card alarm stack', 'data-unfinished': job.key },
+    h('div', { class: 'tight' },
+      h('p', { class: 'kind' }, words('unfinished.title')),
+      h('p', {}, words(`unfinished.${job.kind}`, { who: job.subject.name })),
+      h('p', { class: 'soft' }, words('unfinished.goesOn', { hospital: names.hospital(hospitals.member) })),
+      others.length > 0 && h('p', { class: 'soft' }, words('unfinished.elsewhere', { hospitals: names.hospitals(others) }))),
+    h('div', { class: 'row' }, h('button', { class: 'give-up', onclick: giveUp }, words('waiting.giveUp'))));
+}
