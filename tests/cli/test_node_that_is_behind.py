@@ -87,11 +87,12 @@ def test_every_reading_command_says_that_its_node_may_be_behind(network, monkeyp
             continue
         words = [real.get(word, word) for word in shlex.split(re.sub(r"--(node|until) \S+", "", example))]
         responses = network.responses
-        height = network.chain.kept.head.height
         done = network.run(*words, "--node", "north", "--json")
-        has_read = network.responses > responses and network.chain.kept.head.height == height
-        if has_read and done.exit_code in (0, 5):
-            (marked if "known_until" in json.loads(done.stdout) else silent).append(name)
+        if network.responses == responses or done.exit_code not in (0, 5):
+            continue
+        fields = json.loads(done.stdout)
+        if "transaction" not in fields:
+            (marked if "known_until" in fields else silent).append(name)
 
     assert silent == []
     assert len(marked) > 60
@@ -141,13 +142,20 @@ def test_the_results_of_the_library_say_it(network, caplog):
 
 @contextmanager
 def missed(network: Operated) -> Iterator[None]:
-    """What the block sends is committed elsewhere. The node gets it only when it asks the validators."""
+    """What is sent here is committed elsewhere. The node gets it when it asks the validators, or commits."""
     network.chain.is_holding = True
     yield
     network.chain.is_holding = False
     transactions, network.chain.held = network.chain.held, []
     assert transactions
-    network.on_confirming.append(lambda: network.chain.order(*transactions))
+
+    def arrive() -> None:
+        if vars(network.chain).pop("order_held", None):
+            network.chain.order(*transactions)
+        network.chain.order_held()
+
+    network.chain.order_held = arrive
+    network.on_confirming.append(arrive)
 
 
 def sign_elsewhere(network: Operated, line: str, node: str = "north") -> None:
@@ -158,7 +166,7 @@ def sign_elsewhere(network: Operated, line: str, node: str = "north") -> None:
 
 
 @pytest.mark.parametrize("known", [0, 1])
-def test_a_consent_that_the_node_gets_only_when_it_confirms_is_revoked_too(network, known):
+def test_a_consent_that_the_node_has_missed_is_revoked_too(network, known):
     for _ in range(known):
         ask(network, f"{GRANT} --until 7d")
     with missed(network):
@@ -169,18 +177,10 @@ def test_a_consent_that_the_node_gets_only_when_it_confirms_is_revoked_too(netwo
     assert (len(revoked["consents"]), revoked["other_grounds"], in_force(network)) == (known + 1, [], [])
 
 
-def test_a_consent_that_has_ended_elsewhere_does_not_stop_the_others(network, monkeypatch):
+def test_a_consent_that_has_ended_elsewhere_does_not_stop_the_others(network):
     old, kept = (ask(network, f"{GRANT} --until {days}d")["consent"] for days in (7, 9))
     with missed(network):
         sign_elsewhere(network, f"consent revoke {old} --as pia")
-    arrive, submit = network.on_confirming.pop(), network.chain.order_held
-
-    def after_the_missed_block() -> None:
-        monkeypatch.setattr(network.chain, "order_held", submit)
-        arrive()
-        submit()
-
-    monkeypatch.setattr(network.chain, "order_held", after_the_missed_block)
 
     assert (ask(network, REVOKE)["consents"], in_force(network)) == ([kept], [])
 
@@ -239,7 +239,7 @@ def test_in_a_healthy_network_a_revocation_asks_the_validators_once_and_lists_tw
 
 
 @pytest.mark.parametrize("line", ["record erase {} --as pia", "patient close --as pia --yes"])
-def test_an_erasure_reaches_a_version_that_the_node_gets_only_when_it_confirms(network, line):
+def test_an_erasure_reaches_a_version_that_the_node_has_missed(network, line):
     record = add_record(network)
     (network.folder / "note.txt").write_text("Allergic to amoxicillin.")
     with missed(network):
@@ -275,7 +275,7 @@ def research(tmp_path_factory):
 
 @pytest.mark.parametrize("has_rule", [False, True], ids=["public", "encrypted"])
 @pytest.mark.parametrize("line", ["study withdraw {}", "consent research end"])
-def test_leaving_a_study_ends_a_consent_that_the_node_gets_only_when_it_confirms(research, line, has_rule):
+def test_leaving_a_study_ends_a_consent_that_the_node_has_missed(research, line, has_rule):
     network, study = research.network, research.begin().study
     name = f"pia{study[2:8]}"
     network.ask("key", "new", name, "--no-passphrase")
