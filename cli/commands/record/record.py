@@ -14,7 +14,7 @@ from caretrace.answers.record import (
     Correction,
     Record,
 )
-from caretrace.client.errors import usage_error
+from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.http import Json, convert_response, from_hex
 from caretrace.client.lookup import call_operation, fetch_member, find_did, find_dids, resolve_id_prefix
 from caretrace.client.provisions import parse_category, parse_sensitivity
