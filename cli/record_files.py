@@ -60,11 +60,14 @@ def add_file_extensions(
 
 
 def list_file_names(folder: Path, files: Iterable[RecordFile]) -> None:
-    """Write what the senders have called a folder's files, if they have named any. Keep those of earlier exports."""
+    """Write what the senders have called a folder's documents and photos. Keep the names of earlier exports.
+
+    JSON is left out, so that a program can go on parsing each file of a folder with only FHIR resources.
+    """
     path = folder / NAMES_FILE
     earlier = path.read_text("utf-8", errors="replace").splitlines() if path.exists() else []
     names = {file: name for file, _, name in (line.partition("\t") for line in earlier)}
-    names |= {each.file: each.name for each in files if each.name}
+    names |= {each.file: each.name for each in files if each.name and not each.file.endswith(".json")}
     present = {each.name for each in folder.iterdir()}
     lines = [f"{file}\t{name}\n" for file, name in names.items() if file in present]
     if lines or earlier:

@@ -58,7 +58,7 @@ def export_records(
     Of a corrected record, you get the newest version. Up to 64 records of a hospital share one permit. The patient's
     trail shows each record. Clinicians also get the matched charts, each under its own permission.
 
-    Each file has its record's id. The file names.txt lists what their senders have called them.
+    Each file has its record's id. The file names.txt lists what senders have called the documents.
 
     If your permission covers only a part of the chart, a note says which. If it covers nothing of a --category, you
     get the rest, and the exit code is 4.

@@ -37,7 +37,7 @@ def export(folder, names):
 
 
 def test_the_list_of_names_has_the_named_files_of_all_exports_that_are_still_there(tmp_path):
-    export(tmp_path, {"r-0.json": None})
+    export(tmp_path, {"r-0.json": "result.json", "r-9.pdf": None})
     assert not (tmp_path / "names.txt").exists()
     export(tmp_path, {"r-1.rtf": "Brief für Müller.rtf", "r-2.pdf": "scan.pdf"})
     (tmp_path / "r-2.pdf").unlink()
