@@ -141,6 +141,12 @@ allow_fewer = click.option(
 )
 
 
+def operator_at_terminal() -> str:
+    """Return the account of the person who has typed this command; empty if a script runs it."""
+    is_typed = any(each is not None and each.isatty() for each in (sys.stdin, sys.stdout))
+    return current_os_user_name() if is_typed else ""
+
+
 def current_os_user_name() -> str:
     """Return the name of the account that runs this command, or its number if it has no name."""
     # Imported late, because few commands need it.
@@ -230,8 +236,7 @@ def _session(function: Function, *, sends_first: bool = True) -> Function:
         session = Session(
             locator, CliPassphraseSource(passphrase_file), TerminalFeedback(), timeout_s, waits=not no_wait
         )
-        if is_terminal() or (sys.stdin is not None and sys.stdin.isatty()):
-            session.socket_asker.operator_name = current_os_user_name()
+        session.socket_asker.operator_name = operator_at_terminal()
         if sends_first:
             _flush_outbox(session)
         with marking_errors_of_old_state(session, format_local_time):

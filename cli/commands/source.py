@@ -28,6 +28,7 @@ from caretrace.answers.source import (
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.lookup import call_operation, resolve_id_prefix
 from caretrace.client.session import Session
+from caretrace.keys.keyfile import load_key_file
 from caretrace.operations.operation import NoQuestion, OfPatient
 from caretrace.operations.source import (
     COPIED_FILE,
@@ -54,11 +55,13 @@ from caretrace.protocol.ids import IdKind
 from cli.command import CommandGroup, CommandResult
 from cli.home import run_as_home_owner
 from cli.layout import format_fields, format_table, is_brief, printable
-from cli.options import with_read_only_session
+from cli.options import operator_at_terminal, with_read_only_session
 from cli.progress import Progress
 from cli.session import home_of_node
 from cli.summary import StatusMark, Summary, format_count
 from node.formats.fhir.mrn import Mrn
+from node.hospital.access_log.daily_entries import OPERATORS_SCRIPT, operator_named
+from node.hospital.access_log.waiting_entries import WaitingEntries, leave_waiting_entries
 from node.hospital.ehr.fhir.bulk import (
     JOB,
     MANIFEST,
@@ -66,6 +69,7 @@ from node.hospital.ehr.fhir.bulk import (
     BulkExportRequest,
     InvalidExportError,
     fetch_export,
+    patients_in_download,
 )
 from node.hospital.ehr.fhir.checks import check_chart_searches, check_name_and_birth_search
 from node.hospital.ehr.fhir.client import EhrClient, EhrError
@@ -77,6 +81,7 @@ POLL_S = 0.2
 DELETIONS_AT_ONCE = 20
 BUSY_PAUSES_S = (1, 2, 5, 10, 30)
 _PAGE = "see docs/operating/ehr.md"
+_EXPORTED = "chart in the EHR, as an export"
 _RESULTS = {"different": "added", "same": "were here", "older": "were here", "nothing": "were here"}
 _STANDINGS = {
     "linked": "had a chart",
@@ -144,7 +149,7 @@ def ensure_ehr_client_keys(home: Home) -> tuple[dict[str, Any], str]:
 @click.argument("number", metavar="MRN")
 @with_read_only_session
 def check_ehr_connection(session: Session, number: str) -> CommandResult:
-    """Log in at the EHR, and try each search for the patient with this MRN. Nothing is stored.
+    """Log in at the EHR, and try each search for the patient with this MRN. Only her access log shows that.
 
     It uses the settings in a node's home. The node need not be running. Exits with 1 if a reader would miss something.
     """
@@ -156,8 +161,10 @@ def check_ehr_searches(home: Home, config: Config, mrn: str) -> CommandResult:
     """Try each search of the EHR for one patient."""
     ehr = _ehr(home, config)
     system = config.patient_number_system
+    mrns = [f"{system}|{mrn.strip().removeprefix(f'{system}|')}"]
     with _ehr_errors():
-        person = find_person_by_mrns(ehr, [f"{system}|{mrn.strip().removeprefix(f'{system}|')}"])
+        person = find_person_by_mrns(ehr, mrns)
+        _log_access(home, "entries in the EHR, as counts", mrns)
         checks = [*check_chart_searches(ehr, person)]
         checks += [check_name_and_birth_search(ehr, person.resources[0])] if config.register_without_key else []
     rows = [each._asdict() | {"problem": each.problem and printable(each.problem)} for each in checks]
@@ -178,6 +185,20 @@ def check_ehr_searches(home: Home, config: Config, mrn: str) -> CommandResult:
         f"The EHR answers {len(checks) - failed} of {format_count(len(checks), 'search', 'searches')} in full.",
         StatusMark.GOOD,
     )
+
+
+def _log_access(home: Home, what: str, patients: Sequence[str]) -> None:
+    """Leave entries for the node's access log, which has no other way to learn of this command."""
+    name = operator_at_terminal()
+    viewer = operator_named(name) if name else OPERATORS_SCRIPT
+    entries = WaitingEntries(viewer, what, time.time_ns() // 1_000_000, patients)
+    folder = home.waiting_entries_folder
+    try:
+        with run_as_home_owner(home.path):
+            leave_waiting_entries(folder, load_key_file(home.key_file).public["encryption"], entries)
+    except OSError as error:
+        detail = f"the patients' entries for the access log cannot be written to {folder}: {error.strerror}"
+        raise CareTraceError("log.failed", detail, hint="make room there, or run this as the node's user") from None
 
 
 def _ehr(home: Home, config: Config) -> EhrClient:
@@ -474,6 +495,7 @@ def download_ehr_bulk_export(session: Session, target: Path, group: str, since: 
     """Have the EHR make a Bulk Data export, and download it into a new FOLDER.
 
     The files are not encrypted: remove them after caretrace source import. After an interruption, run this again.
+    Each exported patient gets an entry in the access log.
     """
     home = home_of_node(session)
     config = load_config(home, os.environ)
@@ -484,8 +506,13 @@ def download_ehr_bulk_export(session: Session, target: Path, group: str, since: 
     if any(target.iterdir()) and not (target / JOB).exists():
         is_done = (target / MANIFEST).exists()
         raise usage_error(f"{target} {'has a finished export' if is_done else 'is not empty'}", "name a new folder")
-    with _ehr_errors(f"run this again to continue, or remove {target} to start a new export"):
-        moment, count = fetch_export(ehr, BulkExportRequest(group, ehr.plan.export_types(), since), target, time.sleep)
+    request = BulkExportRequest(group, ehr.plan.export_types(), since)
+    _log_access(home, _EXPORTED, [])  # If that is impossible, nothing is downloaded.
+    try:
+        with _ehr_errors(f"run this again to continue, or remove {target} to start a new export"):
+            moment, count = fetch_export(ehr, request, target, time.sleep)
+    finally:
+        _log_access(home, _EXPORTED, patients_in_download(target, config.patient_number_system))
     command = shlex.join(["caretrace", "source", "import", str(target)])
     note = f"next: {command}\nto export only later changes: --since {printable(moment)}"
     return CommandResult(

@@ -141,6 +141,11 @@ class Home:
         return self.path / "own_log"
 
     @property
+    def waiting_entries_folder(self) -> Path:
+        """Accesses of commands that ran without the node, until it has stored them in the access log."""
+        return self.path / "own_log.waiting"
+
+    @property
     def adopted_folder(self) -> Path:
         """Other members' backups, unpacked, until the node has imported them as their successor."""
         return self.path / "adopted"

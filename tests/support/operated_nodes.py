@@ -19,6 +19,7 @@ import pytest
 import trio
 from click.testing import CliRunner, Result
 
+from caretrace.keys.keyfile import create_key_file, new_secrets
 from caretrace.protocol.codec import encode
 from caretrace.protocol.genesis import founding_preimage, render_file
 from caretrace.protocol.signatures import sign
@@ -82,6 +83,13 @@ class Operated:
         assert result.exit_code == exit_code, result.output
         answer: dict[str, Any] = json.loads(result.stdout)
         return answer
+
+    def write_key_file(self, name: str) -> None:
+        """Put a node's keys into its home, for commands that work without the node."""
+        path = Home(self.folder / name).key_file
+        path.parent.mkdir(mode=0o700, exist_ok=True)
+        secrets = new_secrets("node") | {"encryption": self.nodes[name].custodian.encryption_secrets[0]}
+        create_key_file(path, "node", secrets, None)
 
     def refusal(self, *arguments: str, exit_code: int) -> dict[str, Any]:
         """Run a command that must fail so, and return what it says of it."""

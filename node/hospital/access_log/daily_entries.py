@@ -11,7 +11,7 @@ Example: the operator reads Pia's request for a correction at 09:00 and at 15:00
 breach report about that afternoon names her.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from datetime import date
 from threading import Lock
 from typing import NamedTuple
@@ -30,6 +30,7 @@ from node.ledger.contracts.entries import PEOPLE, Practitioner
 OPERATOR = "operator"
 """The role of a person on the node's machine."""
 BATCH_PATIENTS = 100
+_LONGEST_DAY_MS = 26 * 3_600_000
 
 
 class Viewer(NamedTuple):
@@ -64,6 +65,17 @@ def daily_entry(viewer: Viewer, what: str, time_ms: int) -> Line:
     )
 
 
+class _LoggedDay(NamedTuple):
+    """The patients who have an entry of one day, by viewer and kind.
+
+    A patient whom the log has forgotten has none any more. So this holds only while the log has these ``removals``.
+    """
+
+    day: date | None
+    removals: int
+    patients: dict[tuple[str, str], set[str]]
+
+
 class DailyAccessLogger:
     """Adds daily entries to the access log. A patient is a DID or an MRN. Several threads may use it."""
 
@@ -73,9 +85,7 @@ class DailyAccessLogger:
         self._staff = staff
         self._zone = zone
         self._lock = Lock()
-        self._remembered_for: tuple[date, int] | None = None
-        self._logged = dict[tuple[str, str], set[str]]()
-        """Today's patients, by viewer and kind."""
+        self._remembered = _LoggedDay(None, 0, {})
 
     def practitioner(self, did: bytes) -> Viewer:
         """Return a practitioner of any hospital. Without a name on a staff list, the log shows their DID."""
@@ -83,56 +93,57 @@ class DailyAccessLogger:
         assert isinstance(person, Practitioner), "the caller has checked the practitioner"
         return Viewer(encode_did(did), self._staff.name_of(did, person.member) or "", person.role)
 
-    def not_logged_today(self, viewer: Viewer, what: str, patients: Iterable[str]) -> set[str]:
-        """Return the patients who may still need an entry. This does not block."""
-        is_current = self._remembered_for == self._validity(self._context.wall_ms())
-        logged = self._logged.get((sanitise_text(viewer.id), what), ()) if is_current else ()
+    def not_logged(self, viewer: Viewer, what: str, patients: Iterable[str], time_ms: int) -> set[str]:
+        """Return the patients who may still need an entry on the day of a time. This does not block."""
+        remembered = self._remembered
+        if not self._holds_at(remembered, time_ms):
+            return set(patients)
+        logged = remembered.patients.get((sanitise_text(viewer.id), what), ())
         return {patient for patient in patients if patient not in logged}
 
-    async def log(self, viewer: Viewer, what: str, patients: Collection[str]) -> None:
-        """Store the entries that are missing today. They are on disk when this returns.
+    async def log(self, viewer: Viewer, what: str, patients: Iterable[str], time_ms: int) -> None:
+        """Store the entries that are missing for an access. They are on disk when this returns.
 
         Raises:
             AccessLogStorageError: they cannot be stored.
         """
-        batches = self._batches(viewer, what, patients)
+        batches = self._batches(viewer, what, patients, time_ms)
         with at_priority(Priority.BACKFILL if len(batches) > 1 else None):
             for batch in batches:
-                await in_thread(self._store, viewer, what, batch)
+                await in_thread(self._store, viewer, what, batch, time_ms)
 
-    def log_blocking(self, viewer: Viewer, what: str, patients: Collection[str]) -> None:
-        """Like ``log``, for a caller that is in a thread."""
-        for batch in self._batches(viewer, what, patients):
-            self._store(viewer, what, batch)
+    def log_blocking(self, viewer: Viewer, what: str, patients: Iterable[str]) -> None:
+        """Like ``log``, for an access now, and a caller that is in a thread."""
+        now_ms = self._context.wall_ms()
+        for batch in self._batches(viewer, what, patients, now_ms):
+            self._store(viewer, what, batch, now_ms)
 
     def log_research(self, researcher: bytes, patients: list[bytes]) -> None:
         """Log that a researcher learns whether some patients take part in their study. This blocks."""
-        self.log_blocking(self.practitioner(researcher), "part in research", [*map(encode_did, patients)])
+        self.log_blocking(self.practitioner(researcher), "part in research", map(encode_did, patients))
 
-    def _batches(self, viewer: Viewer, what: str, patients: Collection[str]) -> list[list[str]]:
-        missing = sorted(self.not_logged_today(viewer, what, patients))
+    def _batches(self, viewer: Viewer, what: str, patients: Iterable[str], time_ms: int) -> list[list[str]]:
+        missing = sorted(self.not_logged(viewer, what, patients, time_ms))
         return [missing[start : start + BATCH_PATIENTS] for start in range(0, len(missing), BATCH_PATIENTS)]
 
-    def _store(self, viewer: Viewer, what: str, patients: Collection[str]) -> None:
+    def _store(self, viewer: Viewer, what: str, patients: list[str], time_ms: int) -> None:
+        entry = daily_entry(viewer, what, time_ms)
         with self._lock:
-            now_ms = self._context.wall_ms()
-            self._remember_today(now_ms)
-            entry = daily_entry(viewer, what, now_ms)
-            logged = self._logged.setdefault((entry.who, what), set())
-            missing = sorted({*patients} - logged)
-            self._log.ingest([Access(patient, entry, viewer.role) for patient in missing], now_ms, is_delivery=False)
+            if not self._holds_at(self._remembered, time_ms):
+                self._remembered = self._read_day(time_ms)
+            logged = self._remembered.patients.setdefault((entry.who, what), set())
+            missing = [patient for patient in patients if patient not in logged]
+            accesses = [Access(patient, entry, viewer.role) for patient in missing]
+            self._log.ingest(accesses, self._context.wall_ms(), is_delivery=False)
             logged.update(missing)
 
-    def _validity(self, now_ms: int) -> tuple[date, int]:
-        """Return what the memory depends on. A patient whom the log has forgotten has no entry any more."""
-        return local_date(now_ms, self._zone), self._log.removals
+    def _holds_at(self, remembered: _LoggedDay, time_ms: int) -> bool:
+        return (remembered.day, remembered.removals) == (local_date(time_ms, self._zone), self._log.removals)
 
-    def _remember_today(self, now_ms: int) -> None:
-        validity = self._validity(now_ms)
-        if self._remembered_for == validity:
-            return
-        logged = dict[tuple[str, str], set[str]]()
-        for who, what, patient in self._log.daily_entries(start_of_local_day_ms(now_ms, self._zone), now_ms):
-            logged.setdefault((who, what), set()).add(patient)
-        self._logged = logged
-        self._remembered_for = validity
+    def _read_day(self, time_ms: int) -> _LoggedDay:
+        found = _LoggedDay(local_date(time_ms, self._zone), self._log.removals, {})
+        start_ms = start_of_local_day_ms(time_ms, self._zone)
+        end_ms = start_of_local_day_ms(start_ms + _LONGEST_DAY_MS, self._zone)
+        for who, what, patient in self._log.daily_entries(start_ms, end_ms - 1):
+            found.patients.setdefault((who, what), set()).add(patient)
+        return found

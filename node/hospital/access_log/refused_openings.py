@@ -3,15 +3,18 @@
 Such a reader never learns a record's id, so no read reaches the ledger. Patients and privacy officers read the logs of
 the patient's hospitals, so the reader's hospital tells those. All this happens after the response: neither its content
 nor its time shows the reader whether they are blocked, and break-glass access waits for nothing.
+
+An attempt waits on disk until each of these hospitals has stored it, so it outlasts their outages and our restarts.
 """
 
 import logging
 from collections import OrderedDict
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from hashlib import sha256
 
 from typing_extensions import override
 
-from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value
+from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value, encode
 from node.hospital.access_log.entries import AHEAD_MAX_MS
 from node.hospital.access_log.notices import PatientNoticeLogger
 from node.hospital.member.context import MemberContext
@@ -22,7 +25,10 @@ from node.hospital.member.workers import Worker, run_jobs_concurrently
 from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.people.person import person_of
 from node.hospital.people.reader_rights import ReaderRights
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError
+from node.hospital.vault.table_rules import NO_NAMES, Key, Merge, prefer_own
+from node.hospital.vault.tables import Table
 from node.ledger.contracts.entries import PEOPLE, Patient, Practitioner, is_member_or_successor
 from node.ledger.contracts.signers import active_member_or_successor, may_read_as_patient_or_delegate
 from node.ledger.contracts.treatment import TREATMENT_PURPOSE
@@ -52,13 +58,32 @@ REFUSED_OPENING_SERVICE: PeerRpcMethod[RefusedOpening, bool] = PeerRpcMethod(
 """The response is False if the sender should try again."""
 
 
+_UNDELIVERED = Table(
+    "refusedopening",
+    Key[bytes]("digest of the value"),
+    tuple[str, RefusedOpening],
+    content="a [refused opening](access-log.md) of a chart, and a member that has not stored it yet",
+    on_damage="fail",
+    at_merger=Merge(prefer_own),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
+
+
 class RefusedOpeningWorker(Worker[tuple[str, RefusedOpening]]):
     """Brings each refused opening into the access log of a member: this one, and the patient's hospitals."""
 
     name = "refused_openings"
 
-    def __init__(self, context: MemberContext, notices: PatientNoticeLogger, relations: ChartRelationStore) -> None:
+    def __init__(
+        self,
+        context: MemberContext,
+        notices: PatientNoticeLogger,
+        relations: ChartRelationStore,
+        data_keys: DataKeyStore,
+    ) -> None:
         super().__init__(context)
+        self._undelivered = _UNDELIVERED.open(data_keys)
         self._notices = notices
         self._relations = relations
         self._reported_ms = OrderedDict[tuple[bytes, bytes, bool], int]()
@@ -83,24 +108,44 @@ class RefusedOpeningWorker(Worker[tuple[str, RefusedOpening]]):
 
     @override
     async def pending_jobs(self) -> list[tuple[str, RefusedOpening]]:
-        """Return nothing: after a restart, an attempt that was not passed on is only in this member's log."""
-        return []
+        """Return the attempts that wait on disk."""
+        return await in_thread(lambda: [*self._undelivered.values()], reads_only=True)
 
     @override
     async def work(self, keys: Sequence[tuple[str, RefusedOpening]]) -> list[tuple[str, RefusedOpening]]:
         """Log or send each attempt. Return those that their member has not stored."""
-        return [*await run_jobs_concurrently(keys, self._deliver)]
+        try:
+            await in_thread(self._keep, keys)
+        except VaultError as error:
+            # The other hospitals need not wait for this one's disk.
+            log.error("refused openings would not outlast a restart: %s", error)
+        unfinished = await run_jobs_concurrently(keys, self._deliver)
+        await in_thread(self._remove, {*keys} - {*unfinished})
+        return unfinished
+
+    def _keep(self, jobs: Iterable[tuple[str, RefusedOpening]]) -> None:
+        with self._undelivered.transaction():
+            for job in jobs:
+                if self._undelivered.get(_key_of(job)) is None:
+                    self._undelivered.put(_key_of(job), job)
+
+    def _remove(self, jobs: Iterable[tuple[str, RefusedOpening]]) -> None:
+        with self._undelivered.transaction():
+            for job in jobs:
+                self._undelivered.remove(_key_of(job))
 
     async def _deliver(self, job: tuple[str, RefusedOpening]) -> bool:
-        member, opening = job
+        addressee, opening = job
+        member = active_member_or_successor(addressee, self._context.state)
+        if member is None:
+            return True  # It has left the network.
         if member == self._context.member:
             return await self._store(opening)
         try:
             return await REFUSED_OPENING_SERVICE.request(self._context.peers, member, opening)
         except (PeerUnreachableError, DecodeError) as error:
             log.debug("%s has not stored a refused opening: %s", member, error)
-            # Releases up to 0.11 never will, and neither does a member that has left.
-            return str(error) == NO_SUCH_SERVICE or active_member_or_successor(member, self._context.state) != member
+            return str(error) == NO_SUCH_SERVICE  # Releases up to 0.11 never will.
 
     @REFUSED_OPENING_SERVICE.handler
     async def on_request(self, peer: str, opening: RefusedOpening) -> bool:
@@ -141,3 +186,7 @@ class RefusedOpeningWorker(Worker[tuple[str, RefusedOpening]]):
     def _hospital_of(self, chart: bytes) -> str | None:
         patient = PEOPLE.get(self._context.state, chart)
         return active_member_or_successor(patient.member, self._context.state) if patient else None
+
+
+def _key_of(job: tuple[str, RefusedOpening]) -> bytes:
+    return sha256(encode(job)).digest()

@@ -75,7 +75,7 @@ class ResponseLogger:
         patients = set[str]()
         try:
             patients = await in_thread(self._to_log, asker, what, parameters, response_body, reads_only=True)
-            await self._daily.log(asker.viewer, what, patients)
+            await self._daily.log(asker.viewer, what, patients, self._services.wall_ms())
         except VaultError as error:
             if trace is Trace.REQUIRED and not self._is_permitted_reader(asker, patients):
                 raise
@@ -90,7 +90,7 @@ class ResponseLogger:
     def _to_log(self, asker: _Asker, what: str, parameters: Mapping[str, str], response_body: bytes) -> set[str]:
         named = [*ids_in(parameters, _ACTOR_FIELDS), *ids_in(decoded_response(response_body), _ACTOR_FIELDS)]
         # A list that is polled ends here, before the ledger is asked about each patient.
-        new = self._daily.not_logged_today(asker.viewer, what, named)
+        new = self._daily.not_logged(asker.viewer, what, named, self._services.wall_ms())
         return {patient for patient in patients_among(new, self._services) if not self._acts_for(asker, patient)}
 
     def _acts_for(self, asker: _Asker, patient: str) -> bool:

@@ -7,6 +7,7 @@ from pathlib import Path
 from tempfile import mkdtemp
 
 import pytest
+import trio
 
 from caretrace.keys.did import encode_did
 from node.hospital.ehr.fhir.bulk import BulkExportFileIndex, InvalidExportError
@@ -43,6 +44,13 @@ def link(network: Operated, number: str) -> str:
     network.chain.register(who := Actor(number))
     network.nodes["north"].mrn_index._link(who.key, [f"{SYSTEM}|{number}"], None)
     return encode_did(who.key)
+
+
+def logged_after_a_start(network: Operated, patient: str) -> list[str]:
+    north = network.nodes["north"]
+    trio.run(north.waiting_entries.step)
+    assert list(network.folder.glob("north/own_log.waiting/*")) == []
+    return sorted(each.line.what for each in north.access_log.entries_of([patient]).lines if "EHR" in each.line.what)
 
 
 def standings(network: Operated, did: str) -> list[tuple[str, bool]]:
@@ -181,7 +189,7 @@ def test_an_operator_registers_the_key_tests_the_searches_and_continues_an_expor
     home = network.folder / "north"
     pauses = []
     folder = str(tmp_path / "export")
-    (home / "keys").mkdir()
+    network.write_key_file("north")
     monkeypatch.setattr(time, "sleep", pauses.append)
     with mock_ehr() as ehr:
         load_config_with(home, f'fhir = "{ehr.base}"\nclient_id = "{CLIENT}"', "register_without_key = true")
@@ -206,7 +214,9 @@ def test_an_operator_registers_the_key_tests_the_searches_and_continues_an_expor
         assert (network.ask(*exporting)["time"], pauses) == ("2026-12-01T02:00:00Z", [7])
         assert (sum("$export" in each for each in ehr.requests), ehr.requests[-1]) == (1, "DELETE jobs/1")
 
-    link(network, "4711")
+    did = link(network, "4711")
+    assert b"4711" not in b"".join(path.read_bytes() for path in (home / "own_log.waiting").iterdir())
+    assert logged_after_a_start(network, did) == ["chart in the EHR, as an export", "entries in the EHR, as counts"]
     done = network.ask("source", "import", folder, *NORTH)
     assert (done["records"], done["deleted"]) == ({"added": 1}, 1)
 
@@ -295,6 +305,7 @@ def test_an_export_asks_only_for_the_vendor_s_types_and_outlasts_a_transient_err
     monkeypatch.setattr(time, "sleep", lambda _: None)
     with mock_ehr() as ehr:
         load_config_with(network.folder / "north", f'fhir = "{ehr.base}"\npreset = "oracle-health"')
+        network.write_key_file("north")
         ehr.put(PIA, ASTHMA)
         ehr.mode = OracleHealth()
         failures = [outcome(500, "wait", code)] * 3
@@ -314,3 +325,28 @@ def test_the_log_of_the_export_client_is_no_part_of_an_export(tmp_path):
     index.close()
 
     assert index.faults == []
+
+
+def test_an_export_of_changes_is_logged_for_a_patient_whose_resource_it_lacks(network, tmp_path, monkeypatch):
+    monkeypatch.setattr(time, "sleep", lambda _: None)
+    network.write_key_file("north")
+    did = link(network, "4711")
+    network.ask("source", "import", write(tmp_path / "a.ndjson", patient("p1", "4711"), entry("Goal", "1", "")), *NORTH)
+    with mock_ehr() as ehr:
+        load_config_with(network.folder / "north", f'fhir = "{ehr.base}"')
+        ehr.put(entry("Condition", "c1", "Asthma"))
+
+        network.ask("source", "export", str(tmp_path / "b"), *NORTH)
+
+    assert logged_after_a_start(network, did) == ["chart in the EHR, as an export"]
+
+
+def test_nothing_is_exported_if_the_entries_cannot_be_left(network, tmp_path):
+    network.write_key_file("north")
+    (network.folder / "north" / "own_log.waiting").touch()
+    with mock_ehr() as ehr:
+        load_config_with(network.folder / "north", f'fhir = "{ehr.base}"')
+
+        refusal = network.refusal("source", "export", str(tmp_path / "a"), *NORTH, exit_code=1)
+
+        assert (refusal["code"], ehr.requests) == ("log.failed", [])

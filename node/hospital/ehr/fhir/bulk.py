@@ -35,6 +35,7 @@ from node.hospital.ehr.fhir.client import (
     decode_ehr_response,
 )
 from node.hospital.ehr.fhir.outcomes import issue_message, issues_of, may_have_missing_results
+from node.hospital.ehr.fhir.patients import EhrPerson
 from node.hospital.ehr.fhir.presets import SUPPLEMENTARY_TYPES
 from node.summary_definition import CHART_TYPES
 from storage.sqlite import FileSchema
@@ -111,6 +112,30 @@ def fetch_export(
         ehr.request(job.read_text(), method="DELETE")
     job.unlink()
     return manifest.transaction_time, len(files)
+
+
+def patients_in_download(folder: Path, system: str) -> list[str]:
+    """Return whose data the files of ``fetch_export`` have, also after an interruption.
+
+    A patient is an MRN of ``system``. An export of changes may lack her Patient resource: then she is ``|ID``.
+    """
+    found = dict[str, str]()
+    for resource in _readable_resources(sorted(folder.glob("output-*.ndjson"))):
+        if resource.get("resourceType") == "Patient":
+            mrns = EhrPerson((resource,), "").mrns(system)
+            found[f"Patient/{resource.get('id')}"] = next(iter(mrns), f"|{resource.get('id')}")
+        elif patient := _patient_of(resource):
+            found.setdefault(patient, f"|{patient.removeprefix('Patient/')}")
+    return sorted({*found.values()})
+
+
+def _readable_resources(paths: Sequence[Path]) -> Iterator[dict[str, Any]]:
+    """Yield the resources of some files. ``source import`` reports the lines that are none."""
+    for path in paths:
+        with path.open("rb") as file:
+            while line := file.readline(RESOURCE_BYTES_MAX + 1):
+                with suppress(ValueError, RecursionError):
+                    yield msgspec.json.decode(_plain(line), type=dict[str, Any])
 
 
 def _finished(ehr: EhrClient, url: str, sleep: Callable[[float], object]) -> EhrResponse:

@@ -5,10 +5,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from caretrace.keys.did import encode_did
 from node.formats.analysis.identity_keys import references_and_urls_in, to_relative_reference
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import parse_resource
-from node.formats.fhir.mrn import Mrn
+from node.formats.fhir.mrn import Mrn, is_resource_id
 from node.formats.fhir.patient_matching import demographics_of
 from node.hospital.ehr.fhir.client import NAME, EhrClient, relative_reference_of
 from node.hospital.ehr.fhir.ingest import EhrIngester, SyncResult
@@ -156,6 +157,15 @@ class BulkImporter:
                 for patient, record in await self._ingester.find(name, server, sender):
                     count += await self._synchroniser.apply_deletion(patient, name, record)
         return count
+
+    def id_in_access_log(self, patient: str) -> str:
+        """Return the DID for an MRN, or for the ``|ID`` of a Patient. Without a chart, return an MRN. This blocks."""
+        ids = [patient]
+        name = f"Patient/{Mrn.parse(patient).value}"
+        if is_resource_id(patient) and (earlier := _PATIENTS.open(self._data_keys).get(name)):
+            ids = [*EhrPerson((parse_resource(earlier),), UNKNOWN_SERVER).mrns(self._system), patient]
+        owner = next(filter(None, map(self._mrn_index.owner, ids)), None)
+        return encode_did(owner) if owner else ids[0]
 
     async def _person(self, name: str, stated: bytes, survivor: bytes) -> EhrPerson:
         """Resolve a patient. A duplicate without a chart is listed after its survivor, who gets its records."""

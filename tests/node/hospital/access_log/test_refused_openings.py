@@ -69,16 +69,19 @@ async def test_fhir_and_the_pages_log_a_blocked_ward_but_not_a_permitted_one(nor
 
 
 @in_region
-async def test_a_refused_opening_reaches_her_hospital_when_that_is_back(north, south):
+async def test_a_refused_opening_outlasts_a_restart_while_her_hospital_is_down(north, south):
     ada = await north.register_with_key("101", "Ada Berg")
     node = north.region.nodes.pop("north")
     await be_refused(south, ada)
     assert await attempts(south, ada.key)
-    assert south.node.refused_openings.pending
-
+    south_again = south.node.restarted()
     north.region.nodes["north"] = node
 
-    assert await attempts(north, ada.key) == [("open-without-access", "south")]
+    await south_again.refused_openings.step()
+
+    entries = node.access_log.entries_of([encode_did(ada.key)]).lines
+    assert [(each.line.act, each.line.purpose) for each in entries] == [("open-without-access", "south")]
+    assert await south_again.refused_openings.pending_jobs() == []
 
 
 @in_region

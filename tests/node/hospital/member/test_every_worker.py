@@ -58,7 +58,8 @@ from tests.support.trading_members import Traders, packs
 
 CASES = {}
 OWN_TESTS = {
-    "refused_openings": "test_a_refused_opening_reaches_her_hospital_when_that_is_back",
+    "refused_openings": "test_a_refused_opening_outlasts_a_restart_while_her_hospital_is_down",
+    "waiting_entries": "test_an_operator_registers_the_key_tests_the_searches_and_continues_an_export",
     "study_notices": "test_she_gets_one_message_when_an_amendment_asks_again",
     # This one needs a ledger that has lost blocks.
     "reopenings": "test_serial_numbers_in_blocks_that_take_the_heights_of_dropped_ones_are_fetched",

@@ -146,6 +146,7 @@ class FullHospital(Merger):
             "patients with lost MRNs": (ONLY, {"patients": (ANY_ID,)}),
             "position of ": (b"a queue", {}),
             "record called ": (b"an id", {}),
+            "refusedopening": (ANY_ID, {}),
             "resource ": (PIA.key + b"Observation/1", {}),
             "source ": (PIA.key + b"Observation/1", {}),
             "statements about ": (self.north.data_keys.digest("a fact"), {"name": "a fact"}),
