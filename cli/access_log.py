@@ -54,6 +54,7 @@ from node.hospital.access_log.entries import (
     VerifiedLog,
     group_by_person_and_day,
     is_patient_data_access,
+    is_refused_opening,
     to_access_item,
     verify_log_pages,
 )
@@ -570,7 +571,13 @@ def _cells(
 ) -> Iterator[list[object]]:
     looks = [(parse_access_event(each), each) for each in row.entries]
     head, fields = min(looks, key=lambda each: not isinstance(each[0], AnnotatedTrailEntry))
-    deeds = Counter(_describe_action(access_event, each) for access_event, each in looks if "same_as" not in each)
+    # The reader's hospital and the patient's both log a refused opening.
+    distinct = {
+        event.time if is_refused_opening(each) else at: (event, each)
+        for at, (event, each) in enumerate(looks)
+        if "same_as" not in each
+    }
+    deeds = Counter(_describe_action(*each) for each in distinct.values())
     said = "; ".join(deed if count == 1 else f"{deed} ({count} times)" for deed, count in deeds.items())
     employer = _employer(head)
     hospital = hospitals.get(employer, employer) if employer else head.hospital or hospitals.get(head.member)
@@ -601,8 +608,7 @@ def _purpose(access_event: _AccessEvent) -> str | None:
 
 
 def _is_refused_opening(access_event: _AccessEvent) -> bool:
-    is_notice = isinstance(access_event, EhrLook) and access_event.source.endswith(OFFICES_SOURCE)
-    return is_notice and access_event.action in _REFUSED_OPENINGS
+    return isinstance(access_event, EhrLook) and is_refused_opening(msgspec.structs.asdict(access_event))
 
 
 def _who(session: Session, access_event: _AccessEvent, entry: Json) -> str:

@@ -237,6 +237,8 @@ def _session(function: Function, *, sends_first: bool = True) -> Function:
             locator, CliPassphraseSource(passphrase_file), TerminalFeedback(), timeout_s, waits=not no_wait
         )
         session.socket_asker.operator_name = operator_at_terminal()
+        signers = (values.get(each.name or "") for each in ctx.command.params if "--as" in each.opts)
+        session.socket_asker.acting_name = next((each for each in signers if isinstance(each, str)), "")
         if sends_first:
             _flush_outbox(session)
         with marking_errors_of_old_state(session, format_local_time):

@@ -8,6 +8,8 @@ from caretrace.answers.fields import Did, Hex, Omittable, Time
 
 POSSIBLE_EXPORT = "possible study export"
 """The kind of data of a patient who is counted because her earlier entry for a study's export covered the period."""
+EARLIER_THAT_DAY = " (logged earlier that day)"
+"""Follows a kind of data whose daily entry is older than the period, and also stands for the rest of its day."""
 
 
 class ComplaintNote(Struct, kw_only=True):

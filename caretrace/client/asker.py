@@ -27,12 +27,13 @@ class SocketAsker:
     """Makes the headers that say who asks.
 
     Attributes:
-        acting: the key that the command acts with.
+        acting: the key that the command acts with. ``acting_name`` names it until the command has looked it up.
         operator_name: the account of a person at a terminal; empty for a program.
     """
 
     def __init__(self, locator: NodeAndWalletLocator) -> None:
         self.acting: Key | None = None
+        self.acting_name = ""
         self.operator_name = ""
         self._locator = locator
 

@@ -21,7 +21,7 @@ from caretrace.client.http import Hex, Json, MemberFilterState, NodeClient, Node
 from caretrace.client.locator import NodeAndWalletLocator
 from caretrace.client.outbox import OutboxEntry
 from caretrace.client.wallet import Key, PassphraseSource, Wallet, replacement_key_path, require_person_key
-from caretrace.keys.did import encode_did
+from caretrace.keys.did import DidError, encode_did
 from caretrace.keys.keyfile import KeyFileError, load_key_file
 from caretrace.operations.ledger import EPOCHS_FILE, GENESIS_FILE
 from caretrace.operations.members import MEMBER, MEMBERS
@@ -123,8 +123,14 @@ class Session:
 
     def _name_asker(self, target: str) -> dict[str, str]:
         headers = self.socket_asker.operator_header()
-        # A signature needs the status.
-        key = None if target.startswith(STATUS.path()) else self.socket_asker.key_for(target)
+        if target.startswith(STATUS.path()):
+            return headers  # A signature needs the status.
+        name = self.socket_asker.acting_name or self.asker
+        if self.socket_asker.acting is None and name:
+            # The command says itself if it needs a key that the wallet lacks.
+            with suppress(KeyFileError, CareTraceError, DidError, OSError):
+                self._acting_with(self.wallet.key(name, self.status.member))
+        key = self.socket_asker.key_for(target)
         if key and self.unlock_without_prompt(key):
             headers |= signed_asker_header(key, self.open(key)["signing"], self.status.chain_id, self.status.member)
         return headers

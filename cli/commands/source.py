@@ -28,7 +28,7 @@ from caretrace.answers.source import (
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.lookup import call_operation, resolve_id_prefix
 from caretrace.client.session import Session
-from caretrace.keys.keyfile import load_key_file
+from caretrace.keys.keyfile import KeyFileMissingError, load_key_file
 from caretrace.operations.operation import NoQuestion, OfPatient
 from caretrace.operations.source import (
     COPIED_FILE,
@@ -57,6 +57,7 @@ from cli.home import run_as_home_owner
 from cli.layout import format_fields, format_table, is_brief, printable
 from cli.options import operator_at_terminal, with_read_only_session
 from cli.progress import Progress
+from cli.prompts import print_status
 from cli.session import home_of_node
 from cli.summary import StatusMark, Summary, format_count
 from node.formats.fhir.mrn import Mrn
@@ -196,6 +197,9 @@ def _log_access(home: Home, what: str, patients: Sequence[str]) -> None:
     try:
         with run_as_home_owner(home.path):
             leave_waiting_entries(folder, load_key_file(home.key_file).public["encryption"], entries)
+    except KeyFileMissingError:
+        if patients:
+            print_status(f"No access log will show this, because {home.path} has no node's keys.")
     except OSError as error:
         detail = f"the patients' entries for the access log cannot be written to {folder}: {error.strerror}"
         raise CareTraceError("log.failed", detail, hint="make room there, or run this as the node's user") from None

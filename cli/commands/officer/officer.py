@@ -398,7 +398,7 @@ def show_accesses_by_staff(session: Session, people: Sequence[str], form: str, *
         _cut(len(searches), found.searches_total),
         f"{found.searches_damaged} search log entries are damaged." * bool(found.searches_damaged),
     ]
-    notes = [_cut(len(found.visits), found.total), *_possible_exports(found.visits), *_whom_to_ask(found.ask_also)]
+    notes = [_cut(len(found.visits), found.total), *_counted_without_entry(found.visits), *_whom_to_ask(found.ask_also)]
     return _in_form(
         f"Found {format_count(found.accesses, 'access', 'accesses')}.",
         fields,
@@ -409,10 +409,14 @@ def show_accesses_by_staff(session: Session, people: Sequence[str], form: str, *
     )
 
 
-def _possible_exports(rows: Sequence[answers.PatientVisit | answers.AffectedPatient]) -> list[str]:
-    why = "the patient has no entry for it, but an earlier entry still let the study fetch their records."
-    is_any = any(answers.POSSIBLE_EXPORT in each.kinds for each in rows)
-    return [f"A {answers.POSSIBLE_EXPORT} is counted: {why}"] if is_any else []
+def _counted_without_entry(rows: Sequence[answers.PatientVisit | answers.AffectedPatient]) -> Iterator[str]:
+    """Explain the rows that have no entry in the period."""
+    kinds = {kind for each in rows for kind in each.kinds}
+    if answers.POSSIBLE_EXPORT in kinds:
+        why = "the patient has no entry for it, but an earlier entry still let the study fetch their records."
+        yield f"A {answers.POSSIBLE_EXPORT} is counted: {why}"
+    if any(kind.endswith(answers.EARLIER_THAT_DAY) for kind in kinds):
+        yield "An access that was logged earlier that day is counted: repeating it on the same day adds no entry."
 
 
 def _whom_to_ask(hospitals: list[str]) -> list[str]:
@@ -675,7 +679,7 @@ def list_patients_in_breach(
         f"{each.name} (from {_time(each.since)}, last delivery {_time(each.delivered)})" for each in found.sources
     )
     note = f"Covered: these accounts in {', '.join(['CareTrace', *sources])}. Other accesses are not listed."
-    notes = [note, *_possible_exports(patients), *_whom_to_ask(found.ask_also)]
+    notes = [note, *_counted_without_entry(patients), *_whom_to_ask(found.ask_also)]
     note = "\n".join([*notes, *map(format_log_source_coverage, found.coverage)])
     return _in_form(
         f"The breach affects {format_count(len(found.patients), 'patient')}.",

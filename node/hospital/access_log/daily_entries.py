@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from caretrace.keys.did import encode_did
 from node.hospital.access_log.days import Zone, local_date, start_of_local_day_ms
-from node.hospital.access_log.entries import DAILY, OFFICES_SOURCE, PROGRAM, Access, Line
+from node.hospital.access_log.entries import DAILY, OFFICES_SOURCE, OPERATOR, PROGRAM, Access, Line
 from node.hospital.access_log.ingest import sanitise_text
 from node.hospital.access_log.store import LogEntryStore
 from node.hospital.member.context import MemberContext
@@ -27,8 +27,6 @@ from node.hospital.member.threads import in_thread
 from node.hospital.people.staff import StaffListService
 from node.ledger.contracts.entries import PEOPLE, Practitioner
 
-OPERATOR = "operator"
-"""The role of a person on the node's machine."""
 BATCH_PATIENTS = 100
 _LONGEST_DAY_MS = 26 * 3_600_000
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 import msgspec
 
 from caretrace.answers.access_log import EhrLook, LedgerLook, LookGroup, RepeatLook
-from node.hospital.access_log.entries import EHR, MARK, AccessItem, collapsed_group_of, flag_mistaken_entries
+from node.hospital.access_log.entries import DAILY, EHR, MARK, AccessItem, collapsed_group_of, flag_mistaken_entries
 
 
 def group_access_events(access_events: Iterable[LedgerLook | EhrLook | RepeatLook]) -> list[LookGroup]:
@@ -44,7 +44,8 @@ def _reader_and_chart(entry: AccessItem) -> tuple[str, str] | None:
 
 def _kind(entry: AccessItem) -> tuple[object, ...]:
     if entry["origin"] == EHR:
-        return entry["source"], entry["outcome"], collapsed_group_of(entry)
+        daily_kind = entry["what"] if entry["purpose"] == DAILY else None
+        return entry["source"], entry["outcome"], collapsed_group_of(entry), daily_kind
     return entry["patient"], *map(entry.get, ("action", "state", "code", "emergency", "ground")), "repeats" in entry
 
 

@@ -46,6 +46,9 @@ export function withoutEchoes(lines) {
   return lines.filter((line) => !isRefusedOpening(line) || kept.get(keyOf(line)) === line.member);
 }
 
+/** Whether a line stands for all accesses of its kind on its day. As in node/hospital/access_log/entries.py. */
+export const isDaily = ({ purpose, source }) => purpose === 'logged once a day' && Boolean(source?.endsWith('caretrace-offices'));
+
 /** Where a line is folded at the end of the list, if it is. */
 export function foldOf({ origin, actor_role: role, what }) {
   if (origin !== 'ehr') return null;
@@ -56,6 +59,21 @@ export function foldOf({ origin, actor_role: role, what }) {
 export function personKey(member, name) {
   const parts = new Set(name.toLowerCase().match(/[\p{L}\p{N}]+/gu));
   return [member, ...[...parts].filter((part) => !TITLES.has(part)).sort()].join(' ');
+}
+
+/**
+ * Leave out each refused opening whose attempt the ledger has too, as a refused read. `nameOf` returns the name for a DID.
+ * A log names a practitioner by their DID if it knows no name.
+ */
+export function withoutLoggedRefusals(lines, nameOf) {
+  const refusals = new Map();
+  for (const { member, actor, time } of lines.filter(({ origin, action, state }) => origin === 'ledger' && action === 'read' && state === 'denied')) {
+    const key = personKey(member, nameOf(actor) || actor);
+    if (!refusals.has(key)) refusals.set(key, []);
+    refusals.get(key).push(Date.parse(time));
+  }
+  const isOnLedger = (line) => (refusals.get(personKey(line.purpose, line.actor_name ?? '')) ?? []).some((ms) => Math.abs(ms - Date.parse(line.time)) <= SAME_READ_MS);
+  return lines.filter((line) => !isRefusedOpening(line) || !isOnLedger(line));
 }
 
 /**

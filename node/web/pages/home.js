@@ -23,7 +23,7 @@ import { doing, h, icon, troubleWords } from './view.js';
 
 const PEOPLE_SHOWN = 4;
 const OTHERS_NAMED = 12;
-const OPENED_NOTHING = ['listed', 'office'];
+const OPENED_NOTHING = ['shown', 'listed', 'office'];
 const READERS_SHOWN = 6;
 const RECORDS_ASKED = 50;
 

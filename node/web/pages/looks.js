@@ -1,5 +1,5 @@
 // The lines that the node lists for Activity, which hospitals' own logs they cover, and the check of these logs.
-import { employerOf, fetchLooks, isRefusedOpening, whose, withMarks, withoutEchoes } from '../js/looks.js';
+import { employerOf, fetchLooks, isDaily, isRefusedOpening, whose, withMarks, withoutEchoes } from '../js/looks.js';
 import { day, hasWords, number, time, words } from '../words/words.js';
 import { checkLine } from './activity/folds.js';
 import { initials } from './names.js';
@@ -162,7 +162,7 @@ export function findings(results) {
 }
 
 /** The node writes the lines of the desk and of privacy officers in English. Other sources' texts stay as they are. */
-function inWords(text, source) {
+export function inWords(text, source) {
   const key = `office.${text?.split(' ').at(-1)}`;
   return source?.endsWith('caretrace-offices') && hasWords(key) ? words(key) : text;
 }
@@ -191,5 +191,5 @@ export function deedOf({ origin, action, what, purpose, outcome, source, mistake
   if (isRefusedOpening({ action, source })) return words(`deed.${action}`);
   if (['read-misfiled', 'other-file'].includes(action) && source?.endsWith('caretrace-offices')) return words(`deed.${action}`);
   const deed = what === 'list of patients' ? [words('deed.list')] : [words(hasWords(`deed.${action}`) ? `deed.${action}` : 'deed.other'), inWords(what, source)];
-  return [...deed, purpose, outcome !== 'ok' && words('deed.failed')].filter(Boolean).join(', ');
+  return [...deed, isDaily({ purpose, source }) ? words('deed.daily') : purpose, outcome !== 'ok' && words('deed.failed')].filter(Boolean).join(', ');
 }

@@ -89,6 +89,7 @@ export default {
   'brief.mistaken': 'Laut Krankenhaus irrtümlich genannt',
   'brief.misfiled': 'Hat falsch abgelegte Einträge gelesen',
   'brief.otherFile': 'Hat eine Akte, die Ihre sein könnte',
+  'brief.shown': 'Hat gesehen: {what}',
   'brief.office': 'Hat Sie nachgeschlagen, ohne Ihre Akte zu öffnen',
   'brief.turnedAway': 'Wollte lesen und wurde {refused}',
   'brief.noAccess': 'Hatte keinen Zugang und sah keinen Eintrag',

@@ -89,6 +89,7 @@ export default {
   'brief.mistaken': 'Listed by mistake, says the hospital',
   'brief.misfiled': 'Read misfiled records of yours',
   'brief.otherFile': 'Has a record that may be yours',
+  'brief.shown': 'Was shown: {what}',
   'brief.office': 'Looked you up, without opening your records',
   'brief.turnedAway': 'Tried to read, and was {refused}',
   'brief.noAccess': 'Had no access, and saw no record',

@@ -234,6 +234,7 @@ export default {
   'breach.explained': 'durch eine Behandlung erklärt',
   'breach.possibleExport': 'Ein möglicher Studienexport wird mitgezählt: Die Person hat dafür keinen Eintrag, aber ein früherer Eintrag erlaubte der Studie noch, ihre Daten abzurufen.',
   'officer.studyExport': 'Studienexport',
+  'officer.earlier': '{kind} (früher am selben Tag protokolliert; eine Wiederholung ergibt keinen Eintrag)',
   'officer.possibleExport': 'möglicher Studienexport',
   'breach.askAlso': 'Andere Krankenhäuser sehen vielleicht weitere Zugriffe dieser Konten oder kennen die Namen der aufgeführten Personen. Fragen Sie auch: {hospitals}.',
   'breach.covered': 'Die Liste umfasst nur diese Konten, in CareTrace und in den Systemen, die ihr Protokoll senden.',

@@ -234,6 +234,7 @@ export default {
   'breach.explained': 'explained by a treatment',
   'breach.possibleExport': 'A possible study export is counted: the patient has no entry for it, but an earlier entry still let the study fetch their records.',
   'officer.studyExport': 'study export',
+  'officer.earlier': '{kind} (logged earlier that day; repeating it adds no entry)',
   'officer.possibleExport': 'possible study export',
   'breach.askAlso': 'Other hospitals may see more accesses of these accounts, or know the names of listed patients. Also ask: {hospitals}.',
   'breach.covered': 'The list covers only these accounts, in CareTrace and in the systems that send their log.',

@@ -247,3 +247,16 @@ def test_a_list_without_a_hospitals_patients_is_no_success(research: Research) -
         pulled = research.network.ask("study", "pull", research.study, "--as", "ren", "--node", "south", exit_code=3)
 
     assert (len(pulled["patients"]), pulled["missing"]) == (5, ["north"])
+
+
+def test_a_pull_is_in_the_list_of_each_participant_with_an_encrypted_rule(research: Research) -> None:
+    def seen_by(name: str) -> list[tuple[str, str]]:
+        rows = research.network.ask("audit", "patient", name, "--looks", "--node", HOMES[name])["looks"]
+        return [(each["actor_role"], each["what"]) for row in rows for each in row["entries"] if "what" in each]
+
+    for _ in range(2):
+        research.do("ren", "south", f"study pull {research.study}")
+
+    assert {name: seen_by(name) for name in HOMES} == {
+        name: [("researcher", "part in research")] * (name in PARTICIPANTS) for name in HOMES
+    }

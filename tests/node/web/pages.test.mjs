@@ -225,6 +225,26 @@ test('a refused opening that two hospitals have logged is one row, and only a bl
   assert.match(rows[1].wording, /Had no access, and saw no record East Hospital, physician/);
 });
 
+test('a refused opening that the ledger has as a refused read is one row', async () => {
+  const read = { ...LINE, origin: 'ledger', member: 'south', action: 'read', state: 'denied', code: 'consent.denied', outcome: 'refused' };
+  const notice = { ...LINE, origin: 'ehr', source: 'caretrace-offices', action: 'open-without-access', outcome: 'failed', purpose: 'south', line: 'a', seal: null };
+  const cameOf = async (...lines) => (await page('seen', { ...own, '/v1/status': status, ...listing(...lines) })).all('article').map((row) => row.getAttribute('data-came'));
+  assert.deepEqual(await cameOf(read, notice), ['refused']);
+  assert.deepEqual(await cameOf(read, { ...notice, actor_name: 'Nora Berg' }), ['refused', 'noAccess']);
+});
+
+test('a daily entry says what was shown, and the first page does not count a script', async () => {
+  const shown = { ...LINE, origin: 'ehr', source: 'caretrace-offices', purpose: 'logged once a day', what: 'request for a correction', line: 'a', seal: null,
+    action: 'read', outcome: 'ok', actor_name: 'olga', actor_role: 'operator' };
+  const [row] = (await page('seen', { ...own, '/v1/status': status, ...listing(shown) })).all('article');
+  assert.match(row.wording, /Was shown: your request for a correction/);
+  const headlineWith = async (newest) => (await home({ '/v1/looks/summary': { groups: [{ newest, count: 1, records: {} }], complete: true, patients: [PIA], logs: [] } })).wording;
+  const exported = { ...shown, what: 'chart in the EHR, as an export' };
+  assert.match(await headlineWith(shown), /No reader is listed/);
+  assert.match(await headlineWith(exported), /olga/);
+  assert.match(await headlineWith({ ...exported, actor_role: 'program' }), /Nobody is listed/);
+});
+
 test('the patient is no stranger to her carer', async () => {
   const read = { ...LINE, origin: 'ledger', actor: PIA, actor_name: null };
   const summary = { groups: [{ newest: read, count: 1, records: {} }], complete: true, patients: [PIA], logs: [] };

@@ -1,7 +1,7 @@
 // The rows of the page Activity: one for a person and day, and one for the team of a stay.
 import { isRefusedOpening } from '../../js/looks.js';
 import { hasWords, locale, number, time, words, wordsWith } from '../../words/words.js';
-import { deedOf } from '../looks.js';
+import { deedOf, inWords } from '../looks.js';
 import { endOf, initials, isStanding, kindsAmong, together } from '../names.js';
 import { iconBadge, personBadge } from '../rows.js';
 import { html, omitted } from '../template.js';
@@ -50,6 +50,9 @@ export function briefKinds(records, count) {
 
 /** @param {Line[]} lines */
 const kindsOf = (lines) => kindsAmong(lines.map(({ category }) => category));
+
+/** @param {Line[]} lines daily ones */
+const shownIn = (lines) => [...new Set(lines.map(({ what, source }) => inWords(what, source)))].join('; ');
 
 /** @param {string} moment */
 const clock = (moment) => new Intl.DateTimeFormat(locale(), { timeStyle: 'short' }).format(new Date(moment));
@@ -112,7 +115,7 @@ function standingOf(here, visit) {
  * @param {Person} person
  */
 export const sentenceOf = ({ came, first, lines }, { name }) => wordsWith(`seen.${came}`, {
-  who: html`<b>${name}</b>`, what: kindsOf(lines.filter(({ same }) => !same)), count: first.said?.count ?? lines.length,
+  who: html`<b>${name}</b>`, what: came === 'shown' ? shownIn(lines) : kindsOf(lines.filter(({ same }) => !same)), count: first.said?.count ?? lines.length,
 });
 
 /**
@@ -134,7 +137,8 @@ function openedVisit(here, visit) {
 export function personRow(here, visit, isUnfolded) {
   const { came, first, lines } = visit;
   const { name, about } = personOf(here.names, first);
-  const places = { what: briefKinds(lines.filter(({ same }) => !same), 1), refused: html`<b>${words('activity.refused')}</b>` };
+  const what = came === 'shown' ? shownIn(lines) : briefKinds(lines.filter(({ same }) => !same), 1);
+  const places = { what, refused: html`<b>${words('activity.refused')}</b>` };
   const deed = wordsWith(isEmergencyRead(visit) ? 'brief.inEmergency' : `brief.${came}`, places);
   const row = { badge: badge(here.names, first), title: name, aside: clock(first.time), deed, note: about };
   return html`<article data-came=${came}>${unfoldingRow(row, () => openedVisit(here, visit), isUnfolded)}</article>`;

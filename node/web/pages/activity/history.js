@@ -1,5 +1,5 @@
 // A patient's accesses from both sources, loaded by days: the proved trail, and the node's list of everything else.
-import { withSameReads } from '../../js/looks.js';
+import { withoutLoggedRefusals, withSameReads } from '../../js/looks.js';
 import { nowS } from '../../js/node.js';
 import { Looks } from '../looks.js';
 import { hasRead } from '../names.js';
@@ -94,7 +94,8 @@ export class AccessHistory {
     // Attack: a hospital lists the emergency of her other chart under another name or day. Then the proved line stays.
     const isShown = (/** @type {Line} */ { actor, time }) => emergencies.some((each) => each.practitioner === actor && Date.parse(each.time) === Date.parse(time));
     const lines = this.#aboutPatient(this.lines).filter((line) => cameOf(line, this.#here.patient) !== 'opened' || !isShown(line));
-    return withSameReads(lines, lines.filter(({ state }) => hasRead({ state })), (/** @type {string} */ did) => !names.isUnnamed(did) && names.person(did).name);
+    const nameOf = (/** @type {string} */ did) => !names.isUnnamed(did) && names.person(did).name;
+    return withSameReads(withoutLoggedRefusals(lines, nameOf), lines.filter(({ state }) => hasRead({ state })), nameOf);
   }
 
   /** Load the next page of the source that ends first. */

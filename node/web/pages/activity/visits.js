@@ -1,6 +1,6 @@
 // Turns the lines of a patient's list into people and days. Nothing here draws or asks the node.
 import { LETTERS, typedId } from '../../js/bytes.js';
-import { employerOf, foldOf, personKey } from '../../js/looks.js';
+import { employerOf, foldOf, isDaily, personKey } from '../../js/looks.js';
 import { hasRead } from '../names.js';
 
 /**
@@ -24,8 +24,9 @@ const SENTENCES = {
 /** @type {Record<string, string>} The sentences for what a hospital says about other files, and about refused openings. */
 const NOTICES = { 'read-misfiled': 'misfiled', 'other-file': 'otherFile', 'open-blocked': 'turnedAway', 'open-without-access': 'noAccess' };
 /** What counts as a look at a patient's data, from the most to the least that it shows. */
-const LOOKS = ['read', 'misfiled', 'copied', 'exported', 'ehr', 'opened', 'listed', 'office'];
+const LOOKS = ['read', 'misfiled', 'copied', 'exported', 'ehr', 'opened', 'shown', 'listed', 'office'];
 const BOOKKEEPING = ['treats', 'treated', 'listed', 'otherFile'];
+const EHR_EXPORT = 'chart in the EHR, as an export'; // As in cli/commands/source.py.
 const SEARCH_BY_HOSPITAL = 'name, in a search by another hospital'; // As in node/hospital/access_log/notices.py.
 
 /** @type {(a: Line, b: Line) => number} */
@@ -59,6 +60,7 @@ export function cameOf(line, patient) {
   if (origin === 'repeat' || line.same) return 'read';
   if (line.mistaken) return 'mistaken';
   const fold = foldOf(/** @type {any} */ (line));
+  if (isDaily(/** @type {any} */ (line))) return line.what === EHR_EXPORT ? 'ehr' : 'shown';
   if (line.source?.endsWith('caretrace-offices') && !fold) return NOTICES[action] ?? 'office';
   if (origin === 'ehr') return line.outcome !== 'ok' ? 'ehrFailed' : fold === 'lists' ? 'inList' : 'ehr';
   // The emergencies of this key have cards of their own.
@@ -77,7 +79,8 @@ export function cameOf(line, patient) {
 export function isBookkeeping(line) {
   const came = cameOf(line, '') ?? '';
   const isMatching = came === 'office' && line.what === SEARCH_BY_HOSPITAL;
-  return isMatching || BOOKKEEPING.includes(came);
+  const isList = came === 'shown' && line.what === 'list of records';
+  return isMatching || isList || BOOKKEEPING.includes(came);
 }
 
 /**

@@ -1,5 +1,5 @@
 // Finds a patient by number, name or complaint, shows their one list of accesses, and notes a complaint.
-import { employerOf, foldOf, personKey, withMarks, withSameReads } from '../../js/looks.js';
+import { employerOf, foldOf, personKey, withMarks, withoutLoggedRefusals, withSameReads } from '../../js/looks.js';
 import { ask, get } from '../../js/node.js';
 import { day, hasWords, time, words } from '../../words/words.js';
 import { checkLogs, deedOf, findings, forgedCard, staffMember } from '../looks.js';
@@ -99,14 +99,15 @@ function rowsOf({ names }, looks, delegates) {
   const own = looks.filter(({ origin }) => origin !== 'ehr');
   names.learn(own.map((line) => ({ ...line, member: line.origin === 'repeat' ? line.actor_member : line.member })));
   const reads = own.filter((line) => line.origin === 'ledger' && line.action === 'read' && hasRead(line));
-  const readers = new Map(reads.map(({ actor, actor_name: name }) => [actor, name]));
+  const readers = new Map(own.filter(({ actor_name: name }) => name).map(({ actor, actor_name: name }) => [actor, name]));
   const permits = new Map(reads.filter(({ access }) => access).map((line) => [line.access, line]));
   // A record that is opened again rests on the permit of its first read.
   const ground = (line) => (line.origin === 'ehr' ? '' : groundWithId(line.origin === 'repeat' ? permits.get(line.access) ?? {} : line));
   const withDelegate = (line) => (line.delegate ? { ...line, grantees: [delegates.get(line.delegate) ?? names.person(line.delegate).name] } : line);
   const groups = new Map();
   const newestConsents = new Map();
-  for (const line of withSameReads(withoutCopies(looks).map(withDelegate), reads, (did) => readers.get(did)).filter((each) => !each.same && deed(each))) {
+  const nameOf = (did) => readers.get(did);
+  for (const line of withSameReads(withoutLoggedRefusals(withoutCopies(looks), nameOf).map(withDelegate), reads, nameOf).filter((each) => !each.same && deed(each))) {
     const who = line.origin === 'ehr' && line.actor_name ? personKey(employerOf(line), line.actor_name) : line.actor;
     const personAndDay = [new Date(line.time).toDateString(), foldOf(line), who].join(' ');
     const { consent } = permits.get(line.access) ?? {};

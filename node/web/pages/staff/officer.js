@@ -36,10 +36,12 @@ export const patientWords = (patient) =>
 export const accountWords = ({ id, name, source }) => (source === 'caretrace'
   ? words('officer.inCareTrace', { name: name || id.slice(-6) }) : words('officer.account', { name: name || id, id, source }));
 export const kindWords = (kinds) => kinds.map((kind) => {
+  if (kind.endsWith(EARLIER_THAT_DAY)) return words('officer.earlier', { kind: kindWords([kind.replace(EARLIER_THAT_DAY, '')]) });
   const key = EXPORT_KINDS.get(kind) ?? `named.${kind}`;
   return hasWords(key) ? words(key) : kind;
 }).join(', ');
 
+const EARLIER_THAT_DAY = ' (logged earlier that day)';
 const POSSIBLE_EXPORT = 'possible study export';
 const EXPORT_KINDS = new Map([['study export', 'officer.studyExport'], [POSSIBLE_EXPORT, 'officer.possibleExport']]);
 
