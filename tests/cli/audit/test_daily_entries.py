@@ -128,7 +128,7 @@ def test_a_breach_report_counts_an_entry_for_the_rest_of_its_day(
     patients = north.network.ask(*asking)["patients"]
 
     assert [(each["did"], each["kinds"]) for each in patients] == ([(north.pia, [kinds])] if kinds else [])
-    assert ("repeating it on the same day" in north.network.run(*asking).stderr) == (from_hour == 5)
+    assert ("repeating it on the same day" in north.network.run(*asking).output) == (from_hour == 5)
 
 
 def test_a_broken_log_refuses_her_words_but_stops_no_revocation_emergency_or_read(north: North) -> None:
