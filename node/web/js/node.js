@@ -91,7 +91,7 @@ async function answered(answer) {
   const code = problem.no_quorum ? 'tx.no_quorum' : problem.code ?? 'node.bad_answer';
   const trouble = new Trouble(code, problem.detail ?? problem.title ?? `the node answered ${answer.status}`, { field: problem.field });
   return Promise.reject(Object.assign(trouble,
-    { status: answer.status, after: answer.headers.get('retry-after'), transaction: problem.transaction }));
+    { status: answer.status, after: answer.headers.get('retry-after'), transaction: problem.transaction, isPending: problem.pending === true }));
 }
 
 export const pause = (seconds) => new Promise((resolve) => { setTimeout(resolve, seconds * 1000); });

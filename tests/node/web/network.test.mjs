@@ -6,6 +6,7 @@ import { drawn } from './document.mjs';
 import { withLinks } from '../../../node/web/pages/network/duties.js';
 import { deedsOf, HOUR_MS, minutesOf, seriesOf } from '../../../node/web/pages/network/figures.js';
 import { membersOf, ringOf, verdictOf } from '../../../node/web/pages/network/members.js';
+import { receiptOf } from '../../../node/web/pages/network/proofs.js';
 
 const NAMES = ['north', 'east', 'south', 'west'];
 
@@ -99,6 +100,8 @@ test('the search takes a block as the pages write it, and how a transaction begi
   assert.deepEqual(await find('123456789012'), ['transaction', ids[2]]);
   await assert.rejects(find('abcdef'), { code: 'lookup.ambiguous' });
   await assert.rejects(find('Pia'), { code: 'lookup.malformed' });
+  globalThis.fetch = async () => Response.json({ matches: [], pending: [ids[0]] });
+  assert.deepEqual(await find('abcdef01'), ['transaction', ids[0]]);
 });
 
 test('advice links to the pages of the manual that it names', () => {
@@ -106,4 +109,13 @@ test('advice links to the pages of the manual that it names', () => {
   const page = drawn(withLinks(advice));
   assert.equal(page.wording, advice);
   assert.deepEqual(page.all('a').map((link) => link.getAttribute('href')), ['/docs/operating/repair.md#:~:text=%23%20A%20full%20disk', '/docs/upgrading.md']);
+});
+
+test('the page of a pending transaction does not say that there is none', async (context) => {
+  const lookUp = (problem) => {
+    context.mock.method(globalThis, 'fetch', async () => new Response(JSON.stringify(problem), { status: 404 }));
+    return receiptOf({ me: { kind: 'staff' } }, 'ab'.repeat(32));
+  };
+  assert.equal(await lookUp({ code: 'tx.not_found' }), null);
+  await assert.rejects(lookUp({ code: 'tx.not_found', pending: true }), { code: 'tx.not_committed' });
 });

@@ -19,7 +19,8 @@ export async function placeOf(me, typed) {
   const text = typed.toLowerCase().replace(/block|[\s.,'’#…]/g, '');
   if (HEIGHT.test(text)) return ['block', String(Number(text))];
   if (!/^[0-9a-f]{6,64}$/.test(text)) throw new Trouble('lookup.malformed', 'neither a block nor a transaction');
-  const { matches } = await get(me, `/v1/resolve/${text}`);
+  const found = await get(me, `/v1/resolve/${text}`);
+  const matches = found.pending ?? found.matches;
   if (matches.length > 1) throw new Trouble('lookup.ambiguous', 'several transactions begin like this');
   return ['transaction', matches[0] ?? text];
 }

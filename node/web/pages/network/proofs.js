@@ -1,4 +1,5 @@
 // What the pages of a block, a transaction and a receipt share. They show facts only after this browser has checked them.
+import { Trouble } from '../../js/errors.js';
 import { verified } from '../../js/ledger.js';
 import { ask, get } from '../../js/node.js';
 import { need } from '../../js/receipt.js';
@@ -57,7 +58,9 @@ export async function receiptOf({ me, network }, id, { isLook = true } = {}) {
     need(receipt.transaction === id, 'it is the receipt of another transaction');
     return { ...receipt, file };
   } catch (error) {
-    if (/** @type {{ code?: string }} */ (error).code === 'tx.not_found') return null;
+    const { code, isPending } = /** @type {{ code?: string, isPending?: boolean }} */ (error);
+    if (isPending) throw new Trouble('tx.not_committed', 'the transaction is pending');
+    if (code === 'tx.not_found') return null;
     throw error;
   }
 }
