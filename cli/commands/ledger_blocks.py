@@ -25,8 +25,8 @@ from node.hospital.backup.ledger.segments import UNENCRYPTED, list_segments
 from node.hospital.backup.ledger.writer import ArchiveWriter, BlockSource, locked_archive
 
 if TYPE_CHECKING:
+    from node.runtime.exported_ledger import ExportedLedger
     from node.runtime.ledger_rebuild import RebuiltLedger
-    from storage.ledger import Ledger
 
 
 def export_blocks(session: Session, data: Path | None, genesis_file: Path | None, folder: Path) -> CommandResult:
@@ -57,11 +57,12 @@ def _export(source: BlockSource, folder: Path) -> CommandResult:
 
 
 @contextmanager
-def rebuilding_export(folder: Path, genesis_file: Path) -> Iterator[tuple["RebuiltLedger", "Ledger"]]:
+def rebuilding_export(folder: Path, genesis_file: Path) -> Iterator[tuple["RebuiltLedger", "ExportedLedger"]]:
     """Execute exported blocks in a temporary ledger, without a node. Yield what was found, and that ledger.
 
     The ledger has only blocks that are verified.
     """
+    from node.runtime.exported_ledger import ExportedLedger
     from node.runtime.ledger import open_ledger
     from node.runtime.ledger_rebuild import rebuild_ledger
 
@@ -74,7 +75,7 @@ def rebuilding_export(folder: Path, genesis_file: Path) -> Iterator[tuple["Rebui
         with Progress("verified", "blocks") as progress:
             rebuilt = rebuild_ledger(Path(scratch), genesis, folder, (), progress.tell)
         with closing(open_ledger(Path(scratch), genesis)) as ledger:
-            yield rebuilt, ledger
+            yield rebuilt, ExportedLedger(ledger)
 
 
 def verify_exported_blocks(folder: Path, genesis_file: Path) -> CommandResult:

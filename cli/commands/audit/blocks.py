@@ -8,6 +8,7 @@ from caretrace.client.errors import usage_error
 from caretrace.client.trail import period_query
 from caretrace.client.wallet import Wallet
 from cli.command import CliCommand, CommandResult, wants_json
+from cli.commands.audit.export_listing import Selection, list_export
 from cli.options import FILE, INPUT, INPUT_FOLDER, with_offline_wallet
 from cli.times import TimeParam
 
@@ -64,9 +65,6 @@ def audit_exported_blocks(
         raise usage_error("--json prints only a summary, so the list needs a file", "add --format csv --out FILE")
     if patient is not None and "membership" in kinds:
         raise usage_error("a patient's trail has no changes of membership", "leave out --patient or --only membership")
-    # Imported late: it loads LevelDB and the contracts.
-    from cli.commands.audit.export_listing import Selection, list_export
-
     did = None if patient is None else wallet.did(patient)
     selection = Selection(frozenset(kinds), did, period_query(from_s, until_s))
     return list_export(export, genesis, selection, wallet, form, out)

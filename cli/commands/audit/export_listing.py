@@ -21,7 +21,7 @@ from contextlib import contextmanager
 from datetime import UTC, datetime
 from itertools import islice
 from pathlib import Path
-from typing import IO, NamedTuple
+from typing import IO, TYPE_CHECKING, NamedTuple
 
 import click
 import msgspec
@@ -48,14 +48,11 @@ from cli.trail_formats import (
     parse_trail_entry,
     write_csv,
 )
-from node.ledger.contracts.entries import PEOPLE, Patient
-from node.ledger.views.rendering import format_time_ms
-from node.ledger.views.reopenings import show_lost_periods
-from node.ledger.views.trail import MEMBERSHIP_ACTIONS, audit_trail, network_audit_trail
-from storage.ledger import Ledger
+
+if TYPE_CHECKING:
+    from node.runtime.exported_ledger import ExportedLedger
 
 ROWS_PER_TABLE = 1000
-_ACCESS_ACTIONS = frozenset({"read", "list-records", "emergency", "hold-record", "pull-cohort"})
 _LEDGER_FIELDS = [
     field.encode_name for field in msgspec.structs.fields(TrailLine) if field.name not in ActorNames.__struct_fields__
 ]
@@ -68,15 +65,6 @@ class Selection(NamedTuple):
     kinds: frozenset[str]
     patient: bytes | None
     period: Query
-
-    def includes(self, line: TrailLine) -> bool:
-        """Tell whether an entry is of one of the kinds."""
-        is_of_kind = {
-            "accesses": line.action in _ACCESS_ACTIONS,
-            "refusals": line.outcome != "ok",
-            "membership": line.action in MEMBERSHIP_ACTIONS,
-        }
-        return not self.kinds or any(is_of_kind[kind] for kind in self.kinds)
 
 
 def list_export(
@@ -95,7 +83,7 @@ def list_export(
                 f"the export is changed or damaged, so nothing is listed\n{damage}",
                 hint="check that the genesis file is this network's, and ask for a new export, also at another member",
             )
-        if selection.patient and not isinstance(PEOPLE.get(ledger.state, selection.patient), Patient):
+        if selection.patient and not ledger.has_patient(selection.patient):
             detail = f"the export, which ends at {_end_of(ledger)}, has no patient {encode_did(selection.patient)}"
             raise CareTraceError("identity.unknown", detail, exit_code=Exit.NOT_FOUND)
         findings = Counter[str | None]()
@@ -108,23 +96,15 @@ def list_export(
         return _summary(ledger, findings, out)
 
 
-def _entries(ledger: Ledger, selection: Selection) -> Iterator[TrailLine]:
-    from_ms = _time_ms(selection.period["from"]) or 0
-    until_ms = _time_ms(selection.period["to"])
-    if selection.patient:
-        return audit_trail(ledger, selection.patient, ledger.head.height, from_ms=from_ms, until_ms=until_ms)
-    found = network_audit_trail(ledger, ledger.head.height, from_ms=from_ms, until_ms=until_ms)
-    return (line for _, line in found if line)
-
-
 def _time_ms(time: object) -> int | None:
     return None if time is None else round(datetime.fromisoformat(str(time)).timestamp() * 1000)
 
 
-def _rows(ledger: Ledger, selection: Selection, findings: Counter[str | None]) -> Iterator[Json]:
+def _rows(ledger: "ExportedLedger", selection: Selection, findings: Counter[str | None]) -> Iterator[Json]:
     """Yield the selected entries, each with what looks wrong about it, and count them by that in ``findings``."""
-    now = format_time_ms(ledger.head.header.time_ms)
-    for line in filter(selection.includes, _entries(ledger, selection)):
+    now = _end_of(ledger)
+    from_ms = _time_ms(selection.period["from"]) or 0
+    for line in ledger.entries(selection.kinds, selection.patient, from_ms, _time_ms(selection.period["to"])):
         finding = find_irregularity(line, now)
         findings[finding] += 1
         yield {"finding": finding, **msgspec.to_builtins(line)}
@@ -150,15 +130,15 @@ def _write_tables(file: IO[str], rows: Iterable[Json], style: TrailStyle) -> Non
         click.echo(escape_control_codes(format_rows(style, some, OF_FINDINGS)) + "\n", file)
 
 
-def _end_of(ledger: Ledger) -> str:
-    return rfc3339_from_ms(ledger.head.header.time_ms)
+def _end_of(ledger: "ExportedLedger") -> str:
+    return rfc3339_from_ms(ledger.head.time_ms)
 
 
-def _summary(ledger: Ledger, findings: Counter[str | None], out: Path | None) -> CommandResult:
+def _summary(ledger: "ExportedLedger", findings: Counter[str | None], out: Path | None) -> CommandResult:
     """Say what was verified and listed, and what may be missing. It is a note, because the output may be the list."""
-    head = ledger.head.header
+    head = ledger.head
     counts = {finding: count for finding, count in findings.items() if finding}
-    lost = show_lost_periods(ledger) or []
+    lost = ledger.lost_periods
     fields = {
         "file": out and str(out),
         "entries": findings.total(),

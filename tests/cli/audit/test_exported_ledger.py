@@ -19,6 +19,7 @@ from caretrace.keys.keyfile import create_key_file
 from cli.commands.audit import export_listing
 from cli.main import caretrace
 from node.hospital.backup.ledger.segments import SegmentEncoder, checksum_of, list_segments, read_segment
+from node.runtime import exported_ledger
 from tests.cli.conftest import enrol
 from tests.support.fixtures.members_commands_fixtures import NAMES
 from tests.support.governance_ledger import organisation
@@ -185,7 +186,7 @@ def test_a_changed_export_gives_no_list(network: Operated, tmp_path: Path, harm:
 def test_memory_does_not_grow_with_the_list(
     network: Operated, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, form: str
 ) -> None:
-    find_entries = export_listing.network_audit_trail
+    find_entries = exported_ledger.network_audit_trail
     monkeypatch.setattr(export_listing, "ROWS_PER_TABLE", 20)
 
     def peak_bytes(count: int) -> int:
@@ -194,7 +195,7 @@ def test_memory_does_not_grow_with_the_list(
             tracemalloc.start()
             return repeat(first, count)
 
-        monkeypatch.setattr(export_listing, "network_audit_trail", many)
+        monkeypatch.setattr(exported_ledger, "network_audit_trail", many)
         try:
             assert f"Listed {count:,} entries" in offline(network, f"--format {form} --out {tmp_path}/list").stderr
             return tracemalloc.get_traced_memory()[1]
