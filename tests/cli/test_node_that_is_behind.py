@@ -267,6 +267,21 @@ def test_other_restrictions_from_a_list_fail_if_it_is_not_confirmed(network, lin
     assert (failed["error"]["code"], bool(failed["transactions"])) == ("restriction.unfinished", True)
 
 
+def test_taking_back_reaches_a_copy_of_another_version_that_the_node_has_missed(network):
+    first = add_record(network)
+    (network.folder / "note.txt").write_text("Allergic to amoxicillin.")
+    second = ask(network, f"record amend {first} {network.folder}/note.txt")["record"]
+    ask(network, "consent grant --patient pia --to south --action share --purpose TREAT")
+    with missed(network):
+        network.chain.held.append(
+            network.chain.sign("record.hold", HoldRecord(IdKind.RECORD.parse(second)), [service("south")], "south")
+        )
+
+    taken = ask(network, f"record take-back {first} --from south --as pia")
+
+    assert [each["record"] for each in taken["records"]] == [second]
+
+
 @pytest.fixture(scope="module")
 def research(tmp_path_factory):
     with operated(tmp_path_factory.mktemp("r"), names=HOSPITALS) as network:

@@ -132,6 +132,23 @@ async def test_with_a_quorum_it_is_ready_and_shows_whom_it_hears(tmp_path: Path)
     assert status["primary"] == "east"
 
 
+async def test_a_node_may_be_behind_without_a_quorum_but_not_because_of_its_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    genesis = make_genesis()
+    others = [WiredNode(name, genesis, tmp_path / name) for name in ("east", "north")]
+    async with node_status_of_west(tmp_path / "west", genesis) as node_status:
+        may_be_behind = node_status.readiness.may_be_behind
+        assert may_be_behind()
+        async with running(*others):
+            await until(lambda: not node_status.why_not_ready())
+            monkeypatch.setattr("node.runtime.readiness.DISK_FREE_BYTES_MIN", 1 << 62)
+            assert (bool(node_status.why_not_ready()), may_be_behind()) == (True, False)
+        await until(may_be_behind)
+    for node in others:
+        node.close()
+
+
 async def test_a_node_that_is_alone_in_its_view_is_not_ready_until_the_others_join_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
