@@ -172,6 +172,11 @@ def with_read_only_session(function: Function) -> Function:
     return with_options(_session(function), _node, _home, _folder, _wallet, _timeout)
 
 
+def with_diagnostic_session(function: Function) -> Function:
+    """Like ``with_read_only_session``, for a command whose own result says why the node is not ready."""
+    return with_options(_session(function, warns=False), _node, _home, _folder, _wallet, _timeout)
+
+
 def with_signing_session(function: Function) -> Function:
     """Give a command a session with a node, and the options to unlock keys."""
     return with_options(_session(function), _node, _home, _folder, _wallet, _passphrase, _timeout)
@@ -226,7 +231,7 @@ def new_passphrase_options(function: Function) -> Function:
     return with_options(passphrase_option(function), _no_passphrase)
 
 
-def _session(function: Function, *, sends_first: bool = True) -> Function:
+def _session(function: Function, *, sends_first: bool = True, warns: bool = True) -> Function:
     @wraps(function)
     def with_session(
         timeout_s: float, passphrase_file: Path | None = None, no_wait: bool = False, **values: Any
@@ -248,18 +253,19 @@ def _session(function: Function, *, sends_first: bool = True) -> Function:
                 if name not in LOCATOR_OPTIONS
             }
             result = function(session, **known)
-        return _noting_old_state(session, _naming_period(result, ctx.meta.get(SEARCHED_PERIOD, {})))
+        result = _naming_period(result, ctx.meta.get(SEARCHED_PERIOD, {}))
+        return _noting_old_state(session, result, warns=warns)
 
     return with_session
 
 
-def _noting_old_state(session: Session, result: CommandResult) -> CommandResult:
-    """Warn that the result comes from a node that may be behind."""
+def _noting_old_state(session: Session, result: CommandResult, *, warns: bool) -> CommandResult:
+    """Add ``known_until`` and a warning to the result of a node that may be behind."""
     moment = known_until(session)
     if moment is None:
         return result
-    warning = describe_old_state(session, moment, format_local_time)
-    return result.with_fields(known_until=format_rfc3339(moment)).with_warnings([warning])
+    warnings = [describe_old_state(session, moment, format_local_time)] if warns else []
+    return result.with_fields(known_until=format_rfc3339(moment)).with_warnings(warnings)
 
 
 def _naming_period(result: CommandResult, bounds: Mapping[str, str]) -> CommandResult:

@@ -32,7 +32,7 @@ from cli.diagnostics.purpose import diagnose_purpose
 from cli.founding.new_member import session_for_home
 from cli.home import RETENTION_UNSET, SET_RETENTION, format_home_option, running_pid
 from cli.layout import ColouredVerdict, format_table, is_brief
-from cli.options import FILE, with_read_only_session
+from cli.options import FILE, with_diagnostic_session
 from cli.running import last_node_failure
 from cli.service import home_and_service
 from cli.session import find_running_settings, home_of_node
@@ -57,7 +57,7 @@ _CAUSED_BY_OLD_KEYS = ("key_refused", "keys_replaced", "no_quorum", "not_voting"
     "doctor", cls=CliCommand, example="caretrace doctor --home /var/lib/caretrace\ncaretrace doctor --node north --json"
 )
 @click.option("--bundle", metavar="FILE", type=FILE, help="Also write a support bundle to this new file.")
-@with_read_only_session
+@with_diagnostic_session
 def run_diagnostics(session: Session, bundle: Path | None) -> CommandResult:
     """Check settings, keys, disk, clock, ports and connections to other members, and show what is wrong.
 

@@ -11,13 +11,13 @@ from caretrace.client.session import Session
 from cli.command import CliCommand, CommandResult
 from cli.commands.status import fetch_node_status, format_condition
 from cli.layout import format_fields
-from cli.options import with_read_only_session
+from cli.options import with_diagnostic_session
 from cli.summary import StatusMark, Summary, format_with_mark
 
 
 @click.command("health", cls=CliCommand, example="caretrace health --node north && echo well")
 @click.option("--ready", "only_ready", is_flag=True, help="Check only readiness, as /readyz does. Use this in probes.")
-@with_read_only_session
+@with_diagnostic_session
 def check_node_health(session: Session, only_ready: bool) -> CommandResult:
     """Check that a node is ready and has lost nothing: exit code 0, or 8 with the reasons."""
     reasons = session.node.why_not_ready()

@@ -21,7 +21,7 @@ from caretrace.protocol.versions import OLDER_FOUNDING, RELEASED
 from cli.command import CliCommand, CommandResult, escape_control_codes, print_result, render_result, wants_json
 from cli.conditions import conditions_of, is_refused_by_members
 from cli.layout import format_field_name, format_fields, format_table, is_brief, is_terminal
-from cli.options import with_read_only_session
+from cli.options import with_diagnostic_session
 from cli.session import home_of_node
 from cli.summary import StatusMark, Summary, format_age, format_count, format_list, format_local_time, format_with_mark
 
@@ -35,7 +35,7 @@ _SUMMARISED = {
 
 
 @click.command("status", cls=CliCommand, example="caretrace status --node north\ncaretrace status --watch")
-@with_read_only_session
+@with_diagnostic_session
 @click.option("--watch", is_flag=True, help="Repeat every second. A terminal also shows members and the newest blocks.")
 def show_node_status(session: Session, watch: bool) -> CommandResult:
     """Show a node's state, and why it is not ready."""

@@ -112,6 +112,13 @@ def test_the_warning_appears_once_and_only_during_the_outage(network, line):
     assert [each.count(WARNING) for each in (before, during, told())] == [0, 1, 0]
 
 
+@pytest.mark.parametrize("command", ["status", "health"])
+def test_a_command_about_the_node_itself_does_not_repeat_that_it_is_not_ready(network, command):
+    network.why_not_ready.append(KNOWN_OUTAGE)
+
+    assert WARNING not in network.run(command, "--node", "north").output
+
+
 def test_a_period_that_ends_before_the_newest_block_gets_no_warning(network):
     network.why_not_ready.append(KNOWN_OUTAGE)
 

@@ -7,12 +7,12 @@
 // A *job* is the patient's wish. It is stored before anything is sent, and removed after the last step, so a closed page
 // loses none. pages/unfinished.js shows the jobs that are left, and finishes them when the node is confirmed.
 // That can be days later. A job then ends only what was made until its `untilMs`: she may have shared again on purpose.
-import { hex, random } from './bytes.js';
 import { ask, nowS } from './node.js';
 import { tried } from './outbox.js';
 
 /**
- * @typedef {{ kind: 'stop' | 'study' | 'copies' | 'erase' | 'close', subject: any }} Wish `subject` is what the kind needs
+ * @typedef {{ kind: 'stop' | 'study' | 'copies' | 'erase' | 'close', of?: string, subject: any }} Wish
+ *   `of` tells wishes of one kind apart, and `subject` is what its `SendRest` needs
  * @typedef {Wish & { key: string, did: string, patient: string, untilMs: number }} Job
  * @typedef {(here: any, subject: any, untilMs: number) => Promise<unknown>} SendRest lists again, and ends what it finds
  */
@@ -71,7 +71,9 @@ export const isConfirmed = (me) => ask(me, 'GET', '/v1/confirmed', { triesMax: 1
  * @param {SendRest} sendRest
  */
 export async function restrict(here, wish, sendKnown, sendRest) {
-  const job = { ...wish, key: hex(random(16)), did: here.me.did, patient: here.patient, untilMs: 0 };
+  const { me: { did }, patient } = here;
+  // If she presses the same button again, the new job replaces the old one.
+  const job = { ...wish, key: [did, patient, wish.kind, wish.of].join('.'), did, patient, untilMs: 0 };
   underWay.add(job.key);
   keep(job);
   try {

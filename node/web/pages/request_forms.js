@@ -161,7 +161,7 @@ export async function askForErasure(here, record, title, file) {
  */
 export function eraseVersions(here, record) {
   const subject = { record, asked: [] };
-  return restrict(here, { kind: 'erase', subject }, () => eraseListed(here, subject), eraseListed);
+  return restrict(here, { kind: 'erase', of: record, subject }, () => eraseListed(here, subject), eraseListed);
 }
 
 /**

@@ -62,7 +62,7 @@ export function consentTo({ me, network, patient }, { study, version, categories
  */
 export function leaveStudies(here, shown, withdraw, only) {
   const subject = { only, shown: shown.map(({ consent }) => consent) };
-  return restrict(here, { kind: 'study', subject }, () => Promise.all([withdraw(), endStudyConsents(here, shown, only)]), leaveListed);
+  return restrict(here, { kind: 'study', of: only, subject }, () => Promise.all([withdraw(), endStudyConsents(here, shown, only)]), leaveListed);
 }
 
 /**

@@ -44,7 +44,7 @@ export function stopSharing(here, shown, recipient, name) {
     const pending = pendingGrants(here.me, shown.account.charts).filter(({ recipients, isGivenUp }) => !isGivenUp && recipients.includes(recipient));
     await Promise.allSettled(pending.map((entry) => finish(here.me, here.network, entry)));
   }
-  return restrict(here, { kind: 'stop', subject: { recipient, name } }, stopShown, stopListed);
+  return restrict(here, { kind: 'stop', of: recipient, subject: { recipient, name } }, stopShown, stopListed);
 }
 
 /**
