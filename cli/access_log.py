@@ -303,6 +303,7 @@ class PatientAccessReport:
     unproved_charts: list[str] = field(default_factory=list)
     is_whole: bool = True
     is_withheld: bool = False
+    possible_exports: list[str] = field(default_factory=list)
     proofs: dict[tuple[str, str], list[LogPage]] = field(default_factory=dict)
     zone: Zone = None
 
@@ -327,7 +328,9 @@ class PatientAccessReport:
         """The list as JSON. The entries are in the order of the rows."""
         rows = [{"day": row.day, "folded": row.folded, "entries": row.entries} for row in self.rows]
         lacks = {"lacks_old_blocks": not self.is_whole, "withheld": self.is_withheld}
-        return {"looks": rows, "logs": msgspec.to_builtins(self.logs)} | {name: True for name in lacks if lacks[name]}
+        possible = {"possible_exports": self.possible_exports} if self.possible_exports else {}
+        flags = {name: True for name in lacks if lacks[name]}
+        return {"looks": rows, "logs": msgspec.to_builtins(self.logs)} | flags | possible
 
 
 def fetch_access_report(session: Session, path: str, query: Query) -> PatientAccessReport:
@@ -338,6 +341,7 @@ def fetch_access_report(session: Session, path: str, query: Query) -> PatientAcc
     """
     entries = list[Json]()
     logs = dict[object, _Log]()
+    possible_exports = list[str]()
     before = None
     while True:
         page, looks = split_off_raw_list(
@@ -347,6 +351,7 @@ def fetch_access_report(session: Session, path: str, query: Query) -> PatientAcc
         entries += [each for each in looks if each["origin"] != LEDGER or is_patient_data_access(each)]
         # A hospital that has missed one page has not answered.
         logs |= {(each.member, each.patient): each for each in covered if not before or not each.names}
+        possible_exports += page.possible_exports or ()
         if page.next is None:
             return PatientAccessReport(
                 entries=entries,
@@ -354,6 +359,7 @@ def fetch_access_report(session: Session, path: str, query: Query) -> PatientAcc
                 patients=page.patients,
                 is_whole=page.history_from <= 1,
                 is_withheld=page.withheld,
+                possible_exports=possible_exports,
                 zone=hospital_zone(session),
             )
         if before is not None and page.next >= before:
@@ -689,6 +695,8 @@ def _trail_coverage(session: Session, found: PatientAccessReport, *, is_short: b
         yield "Some accesses may be hidden from you."
     if not found.is_whole:
         yield "This node lacks old blocks. Ask the node of another member for earlier accesses."
+    if times := ", ".join(map(_format_minute, found.possible_exports)):
+        yield f"Possibly also: a study exported your records at {times} UTC, by an entry from before this period."
 
 
 def _coverage(session: Session, found: PatientAccessReport, *, is_short: bool = False) -> Iterator[str]:

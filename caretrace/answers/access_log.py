@@ -5,16 +5,34 @@ from datetime import date
 from msgspec import UNSET, Struct
 
 from caretrace.answers.access import AccessLine
-from caretrace.answers.fields import Did, Omittable, Time
+from caretrace.answers.fields import Did, Id, Omittable, Time
+
+
+class CopiedDecision(Struct, kw_only=True):
+    """The revocation of a ``consent`` in the patient's account at ``member``, which another chart has copied.
+
+    ``actor`` is null if this node lacks that block.
+    """
+
+    consent: Id
+    member: str
+    actor: Did | None
+    is_patient: bool = False
 
 
 class LedgerLook(AccessLine, kw_only=True, tag_field="origin", tag="ledger"):
     """An access event through CareTrace, from the patient's audit trail on the ledger.
 
-    In an officer's list, a grant or a revocation has the names of the consent's ``grantees``, or else their ids.
+    In an officer's list, a grant or a revocation has the names of the consent's ``grantees``, or else their ids. Its
+    ``groups`` are those that are roles, care teams or studies. ``is_patient``: the actor is the patient's own account,
+    which has activated this chart. ``is_upkeep``: the hospital has revoked what that account had granted.
     """
 
     grantees: Omittable[list[str]] = UNSET
+    groups: Omittable[list[str]] = UNSET
+    is_patient: Omittable[bool] = UNSET
+    is_upkeep: Omittable[bool] = UNSET
+    copied_from: Omittable[CopiedDecision] = UNSET
 
 
 class LogLook(Struct, kw_only=True, tag_field="origin"):
@@ -93,6 +111,7 @@ class LookPage(Struct, kw_only=True):
 
     ``next`` is ``before`` of the next page. ``withheld``: a delegate gets only some entries of the ledger.
     ``more_charts_at`` is the patient's hospital, if it knows charts that ``patients`` lacks. Only ``before=0`` asks it.
+    ``possible_exports`` are the times at which a study may have exported her by an entry from before the period.
     """
 
     looks: list[LedgerLook | EhrLook | RepeatLook]
@@ -103,6 +122,7 @@ class LookPage(Struct, kw_only=True):
     history_from: int
     time: Time
     more_charts_at: Omittable[str] = UNSET
+    possible_exports: Omittable[list[Time]] = UNSET
 
 
 class LookGroup(Struct, kw_only=True):

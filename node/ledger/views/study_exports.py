@@ -69,20 +69,18 @@ def list_exports(
     """Yield the exports of a study or a researcher whose chunks may have been fetched between two times, inclusive.
 
     Each study's oldest export comes first. These begin up to a day before the period.
+
+    Raises:
+        HistoryIncompleteError: this node lacks blocks of the period. It may lack those of the day before.
     """
+    if ledger.history_from > 1 and from_ms <= ledger.header(ledger.history_from).time_ms:
+        ledger.check_history()
     since_ms = from_ms - EXPORT_VALID_MS - REQUEST_VALID_MS
     # Entries follow their request, so read on beyond the period.
     end_ms = None if until_ms is None else until_ms + REQUEST_VALID_MS
-    # A node that has pruned the day before the period still answers for the period.
-    is_pruned = ledger.history_from > 1 and ledger.header(ledger.history_from).time_ms < from_ms
-    after = ledger.history_from + 1 if is_pruned else 0
-    outcomes = trail_outcomes(ledger, subject, head_height, from_ms=max(0, since_ms), until_ms=end_ms, after=after)
     newest = dict[bytes, LedgerExport]()
     last_entries = dict[tuple[bytes, int], dict[bytes, int]]()
-    for _, _, time_ms, outcome in outcomes:
-        event = outcome.events[0]
-        if outcome.code != "ok" or not isinstance(event, CohortPulled):
-            continue
+    for time_ms, event, transaction in _pulls(ledger, subject, head_height, since_ms, end_ms):
         last = last_entries.setdefault((event.study, event.version), {})
         if event.is_export:
             (patient,) = event.patients
@@ -97,7 +95,7 @@ def list_exports(
                 kept_from_ms = time_ms // 1000 * 1000 - KEPT_ENTRY_MS
                 kept = {patient: entry_ms for patient, entry_ms in last.items() if entry_ms >= kept_from_ms}
                 newest[event.study] = LedgerExport(
-                    request=event, time_ms=time_ms, transaction=outcome.id, possible=kept
+                    request=event, time_ms=time_ms, transaction=transaction, possible=kept
                 )
     yield from (_without_leavers(ledger.state, export) for export in newest.values())
 
@@ -113,6 +111,30 @@ def _without_leavers(state: StateReader, export: LedgerExport) -> LedgerExport:
             if joined_ms is None or joined_ms > entry_ms:
                 del export.possible[patient]
     return export
+
+
+def find_possible_exports_of(
+    ledger: LedgerReader, patient: bytes, head_height: int, from_ms: int, until_ms: int | None
+) -> list[int]:
+    """Return when a patient was possibly exported between two times, inclusive, by an entry from before them."""
+    last_ms = from_ms + KEPT_ENTRY_MS if until_ms is None else min(until_ms, from_ms + KEPT_ENTRY_MS)
+    earlier = _pulls(ledger, patient, head_height, from_ms - KEPT_ENTRY_MS - 1000, from_ms - 1)
+    studies = {event.study for _, event, _ in earlier if event.is_export}
+    exports = (each for study in studies for each in list_exports(ledger, study, head_height, from_ms, last_ms))
+    times = (each.time_ms for each in exports if patient in each.possible and each.possible[patient] < from_ms)
+    return sorted(time_ms for time_ms in times if time_ms >= from_ms)
+
+
+def _pulls(
+    ledger: LedgerReader, subject: bytes, head_height: int, from_ms: int, until_ms: int | None
+) -> Iterator[tuple[int, CohortPulled, bytes]]:
+    """Yield time, event and transaction of each pull, as far as this node has its block."""
+    after = ledger.history_from + 1 if ledger.history_from > 1 else 0
+    found = trail_outcomes(ledger, subject, head_height, from_ms=max(0, from_ms), until_ms=until_ms, after=after)
+    for _, _, time_ms, outcome in found:
+        event = outcome.events[0]
+        if outcome.code == "ok" and isinstance(event, CohortPulled):
+            yield time_ms, event, outcome.id
 
 
 def may_have_exported(ledger: LedgerReader, study: bytes, patient: bytes, member: str) -> bool:

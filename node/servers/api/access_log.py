@@ -34,6 +34,7 @@ from caretrace.keys.encryption import SealError, open_at_rest
 from caretrace.operations.access_log import LOOKS, PROOF_OF_LOOK, REPEATED_OPENINGS, SEALED_LOOKS
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.ids import IdKind
+from caretrace.protocol.people import DelegationEnded
 from node.formats.analysis.identity_keys import EVERYWHERE, DeduplicationKeys, ResourceOrigin
 from node.hospital.access_log.days import hospital_time_zone_name
 from node.hospital.access_log.entries import (
@@ -96,11 +97,13 @@ from node.ledger.contracts.entries import (
     former_hospitals,
     latest_successor_or_self,
 )
-from node.ledger.contracts.signers import is_unclaimed_patient
+from node.ledger.contracts.signers import is_unclaimed_patient, was_activated_by
 from node.ledger.views.access import AccessHistory, mark_if_study_export
+from node.ledger.views.decisions import account_of_consent, find_copied_revocation
 from node.ledger.views.delegates import DelegateViewer
 from node.ledger.views.disclosure import is_disclosure_outcome
 from node.ledger.views.rendering import format_time_ms
+from node.ledger.views.study_exports import find_possible_exports_of
 from node.ledger.views.trail import LedgerViewer, trail_entries_of_outcome, trail_outcomes, visible_outcomes
 from node.servers.api import authorization
 from node.servers.api.authorization import caller_did, caller_may_read_for_patient, viewer_of
@@ -128,7 +131,7 @@ from node.servers.api.routes import (
     SmartScopes,
     route,
 )
-from node.servers.api.trail import ActorNameCache, RequestedPeriod, add_actor_names, yield_periodically
+from node.servers.api.trail import ActorNameCache, Period, RequestedPeriod, add_actor_names, yield_periodically
 from node.settings.config import LogSourceSettings
 
 T = TypeVar("T")
@@ -517,6 +520,7 @@ class AccessHistoryRoutes:
         self._actions = (*ACTIONS_SEEN, *_DECISIONS) if with_consents else ACTIONS_SEEN
         self._services = services
         self._with_matches = with_matches
+        self._with_consents = with_consents
         self._ledger = services.ledger
         self._member = services.custodian.member
 
@@ -533,6 +537,19 @@ class AccessHistoryRoutes:
         trails: Trails = "all",
     ) -> LookPage:
         """Who has accessed a patient's data, through CareTrace or in a hospital's own system; the newest first."""
+        return await self._page(request, whose, period, before, limit, trails, with_possible=before == END_MS)
+
+    async def _page(
+        self,
+        request: Request,
+        whose: _PatientSelector,
+        period: Period,
+        before: int,
+        limit: int,
+        trails: str = "all",
+        *,
+        with_possible: bool = False,
+    ) -> LookPage:
         head = self._ledger.head.header
         first = parse_did_param(whose.patient, "patient") if whose.patient else None
         delegate = await viewer_if_trail_filtered(request, self._services, first)
@@ -581,6 +598,9 @@ class AccessHistoryRoutes:
         self._add_names(entries)
         is_auditor = not (who.passes or who.is_delegate or is_withheld)
         more_charts_at = await self._hospital_with_more_charts(dids) if dids and is_auditor and not before else ""
+        is_covered = with_possible and period.from_ms > 0 and not is_withheld
+        seen = [did for did in dids if is_covered and self._viewer(request, who, did) is None]
+        possible = await in_thread(self._possible_exports, seen, period, reads_only=True) if seen else []
         return LookPage(
             looks=entries,
             next=following,
@@ -590,7 +610,13 @@ class AccessHistoryRoutes:
             history_from=self._ledger.history_from,
             time=format_time_ms(head.time_ms),
             more_charts_at=more_charts_at or UNSET,
+            possible_exports=possible or UNSET,
         )
+
+    def _possible_exports(self, dids: Sequence[str], period: Period) -> list[str]:
+        about = (self._ledger.head.header.height, period.from_ms, period.until_ms)
+        times = (each for did in dids for each in find_possible_exports_of(self._ledger, parse_did(did), *about))
+        return [*map(format_time_ms, sorted(times))]
 
     async def _hospital_with_more_charts(self, dids: Sequence[str]) -> str:
         """Without her pass, the patient's hospital names none of her other charts, but it counts them."""
@@ -608,9 +634,9 @@ class AccessHistoryRoutes:
     )
     async def summary(self, request: Request, whose: PatientSelector, period: RequestedPeriod) -> LookSummary:
         """The access history grouped by person: one entry for each person and kind of access in a period."""
-        pages = [await self.looks(request, whose, period, limit=PAGE_LINES_MAX)]
+        pages = [await self._page(request, whose, period, END_MS, PAGE_LINES_MAX)]
         while (before := pages[-1].next) is not None and len(pages) < SUMMARY_PAGES_MAX:
-            pages.append(await self.looks(request, whose, period, before, PAGE_LINES_MAX))
+            pages.append(await self._page(request, whose, period, before, PAGE_LINES_MAX))
         first = pages[0]
         logs = {(each.member, each.patient): each for each in first.logs}
         logs |= {(each.member, each.patient): each for page in pages for each in page.logs if each.state == "no-answer"}
@@ -861,6 +887,8 @@ class AccessHistoryRoutes:
                 names.add(entry)
                 if entry.action in (*_CONSENT_CHANGES, *_EXCLUSION_CHANGES):
                     self._add_terms(entry)
+                if self._with_consents:
+                    self._add_people(entry)
             elif isinstance(entry, RepeatLook):
                 entry.actor_name, entry.actor_role, entry.actor_member = reader(entry.actor)
                 if entry.actor_role:
@@ -878,9 +906,23 @@ class AccessHistoryRoutes:
         terms = show_provision(consent.provision)
         people = [self._reader(did)[0] or did for did in terms.practitioners]
         hospitals = [self._services.staff_lists.of(member).hospital or member for member in terms.members]
-        change.grantees = [*people, *hospitals, *terms.roles, *terms.care_teams, *terms.studies]
+        groups = [*terms.roles, *terms.care_teams, *terms.studies]
+        change.grantees = [*people, *hospitals, *groups]
+        change.groups = groups or UNSET
         if change.action in ("grant", "exclude"):
             change.until = terms.period.end or UNSET
+        if change.action == "revoke" and account_of_consent(self._ledger.state, consent):
+            change.is_upkeep = PEOPLE.get(self._ledger.state, parse_did(change.actor)) is None or UNSET
+            change.copied_from = find_copied_revocation(self._ledger, consent, self._ledger.head.header.height) or UNSET
+
+    def _add_people(self, entry: LedgerLook) -> None:
+        """Add whether the actor is the patient under another DID, and whose delegation has ended."""
+        ledger = self._ledger
+        if entry.patient and is_did(entry.actor):
+            entry.is_patient = was_activated_by(ledger.state, parse_did(entry.patient), parse_did(entry.actor)) or UNSET
+        if entry.action == "end-delegation" and (place := ledger.locate(bytes.fromhex(entry.transaction))):
+            event = ledger.outcome(*place).events[0]
+            entry.delegate = encode_did(event.delegate) if isinstance(event, DelegationEnded) else UNSET
 
     def _reader(self, reader: str) -> tuple[str | None, str | None, str | None]:
         """Return the name, the role and the member of somebody who has opened a record again."""

@@ -178,6 +178,8 @@ def test_a_hospital_that_writes_no_second_entry_is_served_and_reports_say_that_t
     for report in ("breach", "person"):
         said = on_screen(world.network, f"{world.officer(report, since_ms)} --node south")
         assert "A possible study export is counted" in said
+    hers = [f"audit patient {world.dids[n]} --from {rfc3339_from_ms(since_ms)} --node east" for n in (2, 5)]
+    assert ["Possibly also: a study exported" in on_screen(world.network, each) for each in hers] == [True, False]
 
 
 def test_an_officer_lists_what_a_study_has_received_of_the_patients_whom_her_hospital_sees(world, monkeypatch):

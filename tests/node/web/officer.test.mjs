@@ -116,6 +116,32 @@ test('each decision is one row: a consent with its copy in an added chart, a blo
   assert.equal(page.all('td[data-title=Basis]')[0].wording, 'Consent c-first, c-copy');
 });
 
+test('a hospital\'s upkeep is the row of the proxy who has decided, and groups and ended proxies are in words', async () => {
+  const [eva, chart] = ['did:key:eva', 'did:key:added'];
+  const decision = { ...READ, actor_name: null, actor_role: null, record: null, consent: null, member: 'north' };
+  const original = { ...decision, actor: eva, action: 'revoke', consent: 'c-first', grantees: ['Dr Novak'] };
+  const ended = { ...original, actor: 'did:key:service', member: 'south', detail: 'signed by the hospital south', patient: chart, consent: 'c-copy', is_upkeep: true };
+  const upkeep = { ...ended, copied_from: { consent: 'c-first', member: 'north', actor: eva, is_patient: false } };
+  const groups = [...(await load('pages/provisions.js')).treatingAt('east'), 'west/nurse', 's-abcdefghijklm'];
+  const rows = async (looks, known = []) => {
+    const page = await logOf(looks, { known });
+    return page.all('td[data-title=Who]').map((who, at) => [who, page.all('td[data-title=What]')[at], page.all('td[data-title=Basis]')[at]].map((cell) => cell.wording).join(' | '));
+  };
+
+  const atNorth = await rows([
+    upkeep, original, { ...decision, actor: PIA, action: 'end-delegation', delegate: eva }, { ...decision, actor: PIA, action: 'grant', consent: 'c-east', grantees: groups, groups },
+  ], [{ patient: eva, name: 'Eva Weiss' }]);
+  const atSouth = await rows([upkeep, { ...ended, consent: 'c-other' }, { ...decision, record: 'r-1', actor: PIA, patient: chart, is_patient: true }]);
+
+  assert.equal(atNorth.length, 3);
+  assert.match(atNorth[0], /^Eva Weiss.*\| Revoked a consent · for Dr Novak \| Consent c-first, c-copy$/);
+  assert.match(atNorth[1], /^The patient \| Ended proxy access · for Eva Weiss/);
+  assert.match(atNorth[2], /for the clinical staff of East Hospital, every nurse at West Hospital, and the study s-abcdefghij /);
+  assert.match(atSouth[0], /^The patient's proxy.*Person …ey:eva.*\| Revoked a consent · for Dr Novak · South Hospital copied the decision made at North Hospital/);
+  assert.match(atSouth[1], /^South Hospital.*because this chart is no longer in the patient's account/);
+  assert.match(atSouth[2], /^The patient \|.*\| Own records$/);
+});
+
 test('the reads of one day under two consents are two rows', async () => {
   const page = await logOf([{ ...READ, access: 'a-2', consent: 'c-new' }, { ...READ, access: 'a-1', consent: 'c-old' }]);
 

@@ -7,7 +7,7 @@ import { counted, hasRead } from '../names.js';
 import { doing, h, nothing, say, several } from '../view.js';
 import { named } from './case_words.js';
 import { lacksOf } from './coverage.js';
-import { consentChange, groundWithId, isConsentChange, withoutCopies } from './grounds.js';
+import { consentChange, groundWithId, isByPatient, isConsentChange, withoutCopies } from './grounds.js';
 import { lineMarks } from './mistakes.js';
 import { askNode, field, patientWords, printButton, showIn } from './officer.js';
 import { blockLink, exportButton, table, timeSpan } from './table.js';
@@ -79,9 +79,9 @@ function sealsOf(here, patient, { logs, looks }) {
 
 /** The trail names no relative who has read or signed for a patient. The hospital knows those who are its own patients. */
 async function namesOfDelegates({ me, names }, looks) {
-  const reads = looks.filter((line) => line.origin === 'ledger' && (line.action === 'read' || isConsentChange(line)) && line.actor !== line.patient);
+  const reads = looks.filter((line) => line.origin === 'ledger' && (line.action === 'read' || isConsentChange(line)) && !isByPatient(line));
   const unnamed = reads.filter((line) => line.actor.startsWith('did:') && !line.actor_role && !line.actor_name).map(({ actor }) => actor);
-  unnamed.push(...looks.flatMap(({ delegate }) => delegate ?? []));
+  unnamed.push(...looks.flatMap(({ delegate }) => delegate ?? []), ...looks.flatMap(({ copied_from: original }) => (original?.actor && !original.is_patient ? [original.actor] : [])));
   await names.lookPatients(unnamed, me);
   return new Map(unnamed.filter((did) => names.hasPatient(did)).map((did) => [did, names.patient(did)]));
 }
@@ -89,8 +89,12 @@ async function namesOfDelegates({ me, names }, looks) {
 /** Who has acted in a line. `delegates` has names by DID. */
 function actorOf(names, line, delegates) {
   if (line.origin === 'ehr') return staffMember(names, line);
-  if (line.actor === line.patient) return { name: words('complaints.self'), about: '' };
+  if (isByPatient(line)) return { name: words('complaints.self'), about: '' };
   const { name, about } = names.person(line.actor);
+  // Only the patient, a proxy or a hospital can decide. Another hospital does not name its patients.
+  if (isConsentChange(line) && !delegates.has(line.actor) && (line.copied_from?.actor || !(line.actor_name || line.detail))) {
+    return { name: words('complaints.proxy'), about: [name, about].filter(Boolean).join(' · ') };
+  }
   return { name: delegates.get(line.actor) ?? name, about };
 }
 
@@ -107,7 +111,7 @@ function rowsOf({ names }, looks, delegates) {
   const groups = new Map();
   const newestConsents = new Map();
   const nameOf = (did) => readers.get(did);
-  for (const line of withSameReads(withoutLoggedRefusals(withoutCopies(looks), nameOf).map(withDelegate), reads, nameOf).filter((each) => !each.same && deed(each))) {
+  for (const line of withSameReads(withoutLoggedRefusals(withoutCopies(looks), nameOf).map(withDelegate), reads, nameOf).filter((each) => !each.same && deed(names, each))) {
     const who = line.origin === 'ehr' && line.actor_name ? personKey(employerOf(line), line.actor_name) : line.actor;
     const personAndDay = [new Date(line.time).toDateString(), foldOf(line), who].join(' ');
     const { consent } = permits.get(line.access) ?? {};
@@ -121,9 +125,9 @@ function rowsOf({ names }, looks, delegates) {
   return [...groups.values()].sort(([a], [b]) => (foldOf(a) ?? '').localeCompare(foldOf(b) ?? '')).map((lines) => {
     const { name, about } = actorOf(names, lines[0], delegates);
     const height = lines.find(({ origin }) => origin === 'ledger')?.height;
-    const events = () => lines.map((line) => ({ time: line.time, cells: [[name, about].filter(Boolean), deed(line), line.height, line.record ?? line.line ?? line.consent, ground(line)] }));
+    const events = () => lines.map((line) => ({ time: line.time, cells: [[name, about].filter(Boolean), deed(names, line), line.height, line.record ?? line.line ?? line.consent, ground(line)] }));
     const grounds = [...new Set(lines.map(ground))].filter(Boolean).map((text) => h('div', {}, unbroken(text)));
-    return { cells: [timeSpan(lines), named(name, about), deedsOf(lines), height && blockLink(height), grounds], events };
+    return { cells: [timeSpan(lines), named(name, about), deedsOf(names, lines), height && blockLink(height), grounds], events };
   });
 }
 
@@ -131,25 +135,25 @@ function rowsOf({ names }, looks, delegates) {
 const unbroken = (text) => text.split(' ').flatMap((word) => [' ', h('span', { class: 'whole' }, word)]).slice(1);
 
 /** Each deed of some lines once. Reads count their records, and other deeds how often they were done. */
-function deedsOf(lines) {
+function deedsOf(names, lines) {
   const alike = new Map();
   for (const line of lines) {
-    const kind = deed(line, []);
+    const kind = deed(names, line, []);
     if (!alike.has(kind)) alike.set(kind, []);
     alike.get(kind).push(line);
   }
   return [...alike.values()].map((same) => {
     const isRead = same[0].origin === 'ledger' && same[0].action === 'read' && hasRead(same[0]);
     const isCounted = same.length === (isRead ? new Set(same.map(({ record }) => record)).size : 1);
-    return h('div', {}, deed(same[0], same), !isCounted && ` (${isRead ? words('officer.accesses', { count: same.length }) : same.length})`);
+    return h('div', {}, deed(names, same[0], same), !isCounted && ` (${isRead ? words('officer.accesses', { count: same.length }) : same.length})`);
   });
 }
 
 /** What a line says was done; nothing for a line that is no access. */
-function deed(line, same = [line]) {
+function deed(names, line, same = [line]) {
   if (line.origin !== 'ledger') return deedOf(line);
   if (['review', 'vouch', 'serve'].includes(line.action) || line.repeats) return null;
-  if (isConsentChange(line)) return line.outcome === 'ok' ? consentChange(line) : null;
+  if (isConsentChange(line)) return line.outcome === 'ok' ? consentChange(names, line) : null;
   if (line.outcome !== 'ok') return words('entry.refused');
   if (line.action !== 'read') return words(`entry.${line.action}`);
   const done = hasRead(line) ? words(line.emergency ? 'entry.readInEmergency' : 'entry.read', { what: counted(same) }) : words('entry.permitted');

@@ -1,5 +1,6 @@
 // What a read rests on, and what a patient has decided, for the privacy officer's lists.
-import { listed, time, words } from '../../words/words.js';
+import { hasWords, listed, time, words } from '../../words/words.js';
+import { treatingAt } from '../provisions.js';
 
 // As the commands shorten ids. They accept this form too.
 const SHORT_ID_LENGTH = 12;
@@ -10,7 +11,14 @@ const COPIED_WITHIN_MS = 600_000;
 export const isConsentChange = ({ action }) => DECISIONS.includes(action);
 
 /**
- * Her pages repeat a decision in each chart that she has added. Keep the first chart's entry, with the ids of its `copies`.
+ * Whether the patient herself has acted, also on a chart that she has added to her account.
+ * @param {{ actor: string, patient?: string, is_patient?: boolean }} line
+ */
+export const isByPatient = (line) => line.actor === line.patient || Boolean(line.is_patient);
+
+/**
+ * Her pages repeat a decision in each chart that she has added, and that chart's hospital repeats a revocation.
+ * Keep the first chart's entry, with the ids of its `copies`. A revocation whose original is not listed stands for it.
  * @param {any[]} lines
  */
 export function withoutCopies(lines) {
@@ -20,14 +28,29 @@ export function withoutCopies(lines) {
   for (const copy of decisions.filter(({ actor, patient }) => actor !== patient)) {
     /** @param {any} line */
     const apartMs = (line) => Math.abs(Date.parse(line.time) - Date.parse(copy.time));
-    const [original] = decisions
-      .filter((line) => line.actor === copy.actor && line.patient === copy.actor && apartMs(line) <= COPIED_WITHIN_MS && consentChange(line) === consentChange(copy))
-      .sort((a, b) => apartMs(a) - apartMs(b));
+    /** @param {any} line */
+    const isOriginal = (line) => (copy.copied_from
+      ? line.action === copy.action && line.consent === copy.copied_from.consent && line.outcome === 'ok'
+      : line.actor === copy.actor && line.patient === copy.actor && apartMs(line) <= COPIED_WITHIN_MS && termsOf(line) === termsOf(copy));
+    const [original] = decisions.filter(isOriginal).sort((a, b) => apartMs(a) - apartMs(b));
     if (original) originals.set(copy, original);
   }
   /** @param {any} line */
   const copiesOf = (line) => [...originals].filter(([, original]) => original === line).map(([copy]) => copy.consent);
-  return lines.filter((line) => !originals.has(line)).map((line) => (isConsentChange(line) ? { ...line, copies: copiesOf(line) } : line));
+  return lines.filter((line) => !originals.has(line))
+    .map((line) => (isConsentChange(line) ? { ...byDecider(line), copies: copiesOf(line) } : line));
+}
+
+/** @param {any} line */
+const termsOf = ({ action, grantees, until }) => JSON.stringify([action, grantees, until]);
+
+/**
+ * Name who has made the decision that a line copies. `member` stays that of the signer.
+ * @param {any} line
+ */
+function byDecider(line) {
+  const { actor, is_patient: isPatient } = line.copied_from ?? {};
+  return actor ? { ...line, actor, is_patient: isPatient } : line;
 }
 
 /**
@@ -43,7 +66,7 @@ export function groundOf(line) {
   if (['exclude', 'end-exclusion'].includes(line.action)) return words('readings.exclusion');
   if (line.consent) return words('readings.consent');
   if (line.action !== 'read') return '';
-  return words(line.actor === line.patient ? 'readings.self' : 'readings.delegation');
+  return words(isByPatient(line) ? 'readings.self' : 'readings.delegation');
 }
 
 /**
@@ -57,12 +80,33 @@ export function groundWithId(line) {
 }
 
 /**
- * A decision, with whom it names.
- * @param {{ action: string, grantees?: string[], until?: string }} line
+ * Roles, care teams and studies in words. The roles that "everybody who treats me" stands for are one.
+ * @param {any} names
+ * @param {string[]} groups
  */
-export function consentChange({ action, grantees = [], until }) {
+function groupWords(names, groups) {
+  return [...new Set(groups.map((group) => {
+    const [member, role] = group.split('/');
+    if (!role) return words(group.startsWith('s-') ? 'entry.study' : 'entry.careTeam', { id: group.slice(0, SHORT_ID_LENGTH) });
+    const hospital = names.hospital(member);
+    const treating = treatingAt(member);
+    if (treating.includes(group) && treating.every((each) => groups.includes(each))) return words('entry.treating', { hospital });
+    return words('entry.role', { role: hasWords(`role.${role}`) ? words(`role.${role}`) : role, hospital });
+  }))];
+}
+
+/**
+ * A decision, with whom it names.
+ * @param {any} names
+ * @param {any} line
+ */
+export function consentChange(names, { action, grantees = [], groups = [], until, member, is_upkeep: isUpkeep, copied_from: original }) {
   const parts = [words(`entry.${action}`)];
-  if (grantees.length) parts.push(words('entry.grantees', { grantees: listed(grantees) }));
+  const people = grantees.filter((/** @type {string} */ each) => !groups.includes(each))
+    .map((/** @type {string} */ each) => (each.startsWith('did:') ? names.person(each).name : each));
+  if (grantees.length) parts.push(words('entry.grantees', { grantees: listed([...people, ...groupWords(names, groups)]) }));
   if (until) parts.push(words('entry.until', { time: time(until) }));
+  if (isUpkeep && original) parts.push(words('entry.copied', { hospital: names.hospital(member), first: names.hospital(original.member) }));
+  else if (isUpkeep) parts.push(words('entry.chartRemoved'));
   return parts.join(' · ');
 }

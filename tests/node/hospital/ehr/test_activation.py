@@ -8,7 +8,8 @@ from msgspec.structs import replace
 from caretrace.keys.did import encode_did
 from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.consent import EndExclusion, Exclude, Grant, Provision, Revoke
-from caretrace.protocol.people import EndDelegation
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.people import Delegate, EndDelegation
 from caretrace.protocol.transaction import derived_id
 from node.hospital.ehr.identity import activation, activation_upkeep
 from node.hospital.member.custodian import PeerUnreachableError, ReleaseRefusedError
@@ -244,6 +245,33 @@ async def test_the_hospital_revokes_a_copy_that_her_client_has_left(north, south
         south.start(**OFFERING)
 
     assert (await activated_at(north, ada), is_revoked(south, copy)) == (["south"], True)
+
+
+@in_region
+async def test_both_officers_learn_who_has_made_the_decision_that_a_hospital_copies(north, south, monkeypatch):
+    monkeypatch.setattr(activation_upkeep, "CLIENT_REVOKES_MS", 0)
+    ada, original, _ = await with_copied_consent(north, south, replace(SHARED, roles=("west/nurse",)))
+    chain = north.region.chain
+    chain.register(eva := Actor("eva"), "north")
+    for method, payload, signer in (
+        ("identity.delegate", Delegate(eva.key, ("read", "consent"), chain.time_s + 3600), ada),
+        ("consent.revoke", Revoke(original), eva),
+        ("identity.end_delegation", EndDelegation(ada.key, eva.key), ada),
+    ):
+        assert chain.do(method, payload, [signer], "north").code == "ok"
+    await north.region.settle()
+    chart = encode_did(south.chart("901"))
+
+    at_north, at_south = [
+        (await site.desk(f"/v1/officer/looks?patient={did}&consents=true"))["looks"]
+        for site, did in ((north, encode_did(ada.key)), (south, chart))
+    ]
+
+    copied = {each["action"]: each for each in at_south if each["patient"] == chart}
+    decision = {"consent": IdKind.CONSENT.id(original), "member": "north", "actor": encode_did(eva.key)}
+    assert (copied["revoke"]["is_upkeep"], copied["revoke"]["copied_from"]) == (True, decision | {"is_patient": False})
+    assert (copied["grant"]["is_patient"], copied["grant"]["groups"]) == (True, ["west/nurse"])
+    assert [each["delegate"] for each in at_north if each["action"] == "end-delegation"] == [encode_did(eva.key)]
 
 
 @in_region
