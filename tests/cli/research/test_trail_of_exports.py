@@ -47,9 +47,10 @@ class Reporting(Exporting):
         return f"officer {report} {self.ren} --from {rfc3339_from_ms(from_ms)} {until} {noticed} --by Olga"
 
     def breach(self, node, from_ms, until_ms=None):
-        """Return the kinds of data by the patient's number, and whom else to ask."""
+        """Return the kinds of export by the patient's number, and whom else to ask."""
         found = self.network.ask(*self.officer("breach", from_ms, until_ms).split(), "--node", node)
-        return {self.dids.index(each["did"]): each["kinds"] for each in found["patients"]}, found["ask_also"]
+        kinds = {each["did"]: [kind for kind in each["kinds"] if "export" in kind] for each in found["patients"]}
+        return {self.dids.index(did): own for did, own in kinds.items() if own}, found["ask_also"]
 
     def audit_study(self, node, *more):
         """Ask as an officer, whose wallet lacks the researcher's key."""
@@ -149,17 +150,17 @@ def test_a_changed_program_that_skips_the_request_gets_nothing_new_and_is_logged
     assert "saw your records without your name, as a study's extracts" in " ".join(said.split())
 
 
-def test_a_custodian_that_cannot_log_serves_a_new_export_but_continues_none(world, monkeypatch):
+def test_a_custodian_that_cannot_log_continues_an_export_only_when_it_can_again(world, monkeypatch):
     def ingest(*_, **__):
         raise AccessLogStorageError("the disk is full")
 
-    monkeypatch.setattr(world.network.nodes["north"].access_log, "ingest", ingest)
     world.interrupt_after(monkeypatch, 1)
     world.wait(60)
-    assert "access log" in world.export(exit_code=1)["message"]
-    world.wait(12 * 60)
+    with monkeypatch.context() as patch:
+        patch.setattr(world.network.nodes["north"].access_log, "ingest", ingest)
+        assert "access log" in world.export(exit_code=1)["message"]
 
-    assert world.export()["patients"] == 7
+    assert (world.export()["patients"], world.logged(0)) == (7, 1)
 
 
 def test_a_hospital_that_writes_no_second_entry_is_served_and_reports_say_that_they_count_its_patients(

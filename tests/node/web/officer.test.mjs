@@ -142,6 +142,14 @@ test('a hospital\'s upkeep is the row of the proxy who has decided, and groups a
   assert.match(atSouth[2], /^The patient \|.*\| Own records$/);
 });
 
+test('a report says why it counts a possible export, and only then', async () => {
+  const { kindWords, possibleExports } = await load('pages/staff/officer.js');
+
+  assert.equal(possibleExports([{ kinds: ['study export'] }]), false);
+  assert.match(drawn(possibleExports([{ kinds: ['possible study export'] }])).textContent, /an earlier entry still let the study/);
+  assert.equal(kindWords(['laboratory', 'possible study export']), 'laboratory results, possible study export');
+});
+
 test('the reads of one day under two consents are two rows', async () => {
   const page = await logOf([{ ...READ, access: 'a-2', consent: 'c-new' }, { ...READ, access: 'a-1', consent: 'c-old' }]);
 
