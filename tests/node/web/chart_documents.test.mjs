@@ -99,3 +99,23 @@ test('a telephone number is dialled however it is written', () => {
   const links = drawn(withPhoneLinks('+44 (0)20 7946 0000, (555) 010-0100 ext. 12, or desk1234567@example.org')).all('a');
   assert.deepEqual(links.map(({ href }) => href), ['tel:+442079460000', 'tel:5550100100']);
 });
+
+test('an attachment is shown if the browser can do that, and is otherwise saved under its record and its type', async (context) => {
+  const followed = [];
+  context.mock.method(document.defaultView.HTMLAnchorElement.prototype, 'click', function click() { followed.push(this.download || this.target); });
+  context.mock.method(globalThis, 'setTimeout', () => 0); // It would keep the file's address, and so this process, for a minute.
+  const cases = [
+    ['%PDF-1.4', 'application/pdf', '_blank', 'r-0.pdf'],
+    ['{\\rtf1 Dear', 'application/rtf', 'r-0.rtf', 'r-0.rtf'],
+    ['<script>\0</script>', 'image/svg+xml', 'r-0', 'r-0'],
+  ];
+  for (const [file, contentType, inSummary, inList] of cases) {
+    const content = { resourceType: 'DocumentReference', content: [{ attachment: { title: 'Ada Berg.html', contentType, data: btoa(file) } }] };
+    const { chart, page } = await openChart([{ hospital: 'North', content }]);
+    page.all('.attachment')[0].click();
+    const lists = drawn(chart.place.all('[data-kind]'));
+    await lists.all('.show')[0].happens('click');
+    lists.all('button').find((each) => each.textContent.startsWith('Save')).click();
+    assert.deepEqual(followed.splice(0), [inSummary, inList]);
+  }
+});

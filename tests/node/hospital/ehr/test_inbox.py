@@ -424,6 +424,17 @@ async def test_each_message_is_in_exactly_one_count_also_after_a_restart(north):
 
 
 @in_region
+async def test_the_status_counts_the_letters_of_unknown_types_unless_the_hospital_has_labelled_them(north):
+    settings = EhrSettings(**FEED | {"mllp_ack": "committed", "sensitive_tests": {"Z18": "PSY"}})
+    north.start(source=settings, patient_number_system=SYSTEM)
+    for number, kind in enumerate(("PC", "Z17", "Z17", "Z18", "")):
+        letter = hl7_message("MDM^T02", f"TXA|1|{kind}", f"OBX|1|TX|||Letter {number}")
+        await north.node.ehr.admissions.handle_message(letter)
+
+    assert (await north.desk("/v1/source"))["feed"]["unknown_document_types"] == {"Z17": 2, "": 1}
+
+
+@in_region
 async def test_the_status_counts_the_messages_whose_ccda_stays_text(north):
     north.start(source=EhrSettings(**FEED | {"mllp_ack": "committed"}), patient_number_system=SYSTEM)
     for file in (ccd(), ccd(), b"<html>Dear colleague</html>"):
