@@ -353,15 +353,18 @@ class CommandGroup(click.Group):
         *args: Any,
         elsewhere: Mapping[str, str] | None = None,
         sections: Mapping[str, Iterable[str]] | None = None,
+        unlisted: Iterable[str] = (),
         **kwargs: Any,
     ) -> None:
         """Take click's arguments, and the commands of other files by name, each as ``module:function``.
 
-        ``sections`` has the headings of the help, each with the names of its commands.
+        ``sections`` has the headings of the help, each with the names of its commands. The help leaves out the rare
+        commands in ``unlisted``, which the reference and the shell's completion still have.
         """
         super().__init__(*args, **kwargs)
         self.elsewhere = elsewhere or {}
         self.sections = sections or {}
+        self.unlisted = frozenset(unlisted)
 
     def summarise_commands(self, ctx: click.Context) -> dict[str, str]:
         """Return the whole first sentence of each visible command's help."""
@@ -371,7 +374,7 @@ class CommandGroup(click.Group):
     @override
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the commands by section."""
-        summaries = self.summarise_commands(ctx)
+        summaries = {name: text for name, text in self.summarise_commands(ctx).items() if name not in self.unlisted}
         width = max(map(len, summaries))
         listed = {name for names in self.sections.values() for name in names}
         rest = {"Other commands" if listed else "Commands": [name for name in summaries if name not in listed]}

@@ -90,17 +90,45 @@ class SentNotice(Struct, kw_only=True):
 
 
 class RecalledProduct(Struct, kw_only=True):
-    """A medicine or device that a ``hospital`` gave to a patient. With ``is_uncertain``, theirs may be unaffected."""
+    """A medicine or device that a ``hospital`` gave to a patient. With ``is_uncertain``, theirs may be unaffected.
+
+    If it ``is_listed``, it is also among the implants of the same response.
+    """
 
     hospital: str
     product: str
     lot: str
     is_uncertain: bool
     reasons: list[str] = []
+    is_listed: bool = False
+
+
+class ChartImplant(Struct, kw_only=True):
+    """A device that a ``hospital`` has scanned for a patient. The ``status`` ``returned`` means returned or removed.
+
+    ``level`` is the class of its recall, if that has one. With ``is_uncertain``, hers may be unaffected.
+    """
+
+    hospital: str
+    product: str
+    lot: str
+    serial: str | None
+    recorded: Time
+    status: str
+    removed_on: str | None
+    is_recalled: bool
+    is_uncertain: bool
+    level: int | None
+    reasons: list[str]
 
 
 class RecalledProducts(Struct, kw_only=True):
-    """The recalls that concern a patient, and the hospitals that did not answer."""
+    """The recalls that concern a patient, and the hospitals that did not answer. Some ``implants`` may be missing.
+
+    The hospitals in ``implants_unanswered`` listed no implants: they are silent, or their release is too old.
+    """
 
     recalls: list[RecalledProduct]
     unanswered: list[str]
+    implants: list[ChartImplant] = []
+    implants_unanswered: list[str] = []

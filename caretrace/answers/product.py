@@ -1,5 +1,7 @@
 """Responses about medicines and devices: verdicts, stock, shipments, recalls, quarantines and implants."""
 
+from typing import Literal
+
 import msgspec
 from msgspec import UNSET, Struct
 
@@ -214,7 +216,7 @@ class LotHere(Struct, kw_only=True):
     """What this member has of a lot, and who got it. The implants of those in ``possibly`` may be recalled ones.
 
     The patients in ``returned`` have brought their packs back. ``unnamed`` counts the packs that went to somebody whom
-    this member cannot name: the consent for an implant has ended, or the entry is lost.
+    this member cannot name: an implant's patient has refused that or is not known yet, or the entry is lost.
     """
 
     held: int
@@ -297,6 +299,8 @@ class CounterVerdict(Struct, kw_only=True):
     If it has no serial number, ``handover`` names that act. ``expiry`` is from the barcode, and ``expires`` from the
     ledger. ``unconfirmed`` says that the serial number belongs to an implant, for which a release up to 0.5.0 may have
     chosen it. Only a pack whose manufacturer is no member has ``may_give_unverified``; it ``expires`` as printed.
+
+    The counter changes nothing about a pack that ``is_implant``. Patients have got ``parts`` of an opened pack.
     """
 
     answer: str
@@ -317,6 +321,8 @@ class CounterVerdict(Struct, kw_only=True):
     handover: Omittable[str] = UNSET
     unconfirmed: Omittable[bool] = UNSET
     may_give_unverified: Omittable[bool] = UNSET
+    is_implant: Omittable[bool] = UNSET
+    parts: Omittable[int] = UNSET
 
 
 class DeviceVerdict(Struct, kw_only=True):
@@ -520,7 +526,7 @@ class CounterNotices(Struct, kw_only=True):
 class ImplantedDevice(Struct, kw_only=True):
     """An implanted device. Without a ``scanned`` serial number, it is ``possibly`` one of the recalled ones.
 
-    It names the patient only while they permit that. The manufacturer of an ``unverified`` one was no member.
+    It names no patient who has refused that. The manufacturer of an ``unverified`` one was no member.
     """
 
     patient: Did | None
@@ -538,8 +544,9 @@ class ImplantedDevice(Struct, kw_only=True):
 
 
 class PatientImplants(Struct, kw_only=True):
-    """A patient's implants that one ``hospital`` knows of, and whether it ``may_record`` more.
+    """A patient's implants that one ``hospital`` knows of.
 
+    Unless it ``may_record`` her name with them, a recall only counts them. No consent helps if that ``is_excluded``.
     They are ``withheld`` from a frozen chart, and from a delegate from whom anything is hidden.
     """
 
@@ -547,6 +554,47 @@ class PatientImplants(Struct, kw_only=True):
     implants: list[ImplantedDevice]
     may_record: bool
     withheld: bool
+    is_excluded: bool = False
+
+
+ImplantStatus = Literal["implanted", "wrong-patient", "not-used", "removed", "returned"]
+
+
+class ImplantEntry(Struct, kw_only=True):
+    """An entry in a hospital's own list of implants. ``returned`` means returned or removed: nobody has said which.
+
+    If it was ``moved_here`` from another patient, ``recorded_by`` has done that. The operator has no DID. A device that
+    was not used ``is_out_of_stock`` if it was too late to tell the ledger.
+    """
+
+    entry: Hex
+    status: ImplantStatus
+    gtin: str
+    lot: str
+    serial: str | None
+    product: Product | None
+    recorded: Time
+    recorded_by: Did | None
+    moved_here: Time | None
+    recalled: bool
+    possibly: bool
+    level: int | None
+    reasons: list[str]
+    corrected: Time | None = None
+    corrected_by: Did | None = None
+    removed_on: str | None = None
+    is_out_of_stock: bool = False
+
+
+class ImplantEntries(Struct, kw_only=True):
+    """The entries of a ``patient`` that the caller may see, the newest first. There may be others.
+
+    Unless she ``is_named``, a recall only counts her implants. A device's ``patient`` may be not known yet.
+    """
+
+    patient: Did | None
+    is_named: bool
+    entries: list[ImplantEntry]
 
 
 class ImplantList(Struct, kw_only=True):

@@ -104,9 +104,11 @@ class Dispense(Single, frozen=True, kw_only=True):
     With ``unverified``, a pack whose manufacturer is no member is recorded at the node, off the ledger.
     ``past`` says that the patient already has it, so that no verdict refuses it. ``from_ward`` names the ward that
     had a pack without a serial number. ``instead_of`` is the DID of a patient who was recorded for it by mistake.
+    With ``part``, the patient gets some of its contents, and the pack stays where it is.
     """
 
     patient: _Text
+    part: bool = False
     unverified: bool = False
     past: bool = False
     from_ward: _Text | None = None
@@ -150,8 +152,10 @@ class Undo(Packs, frozen=True, kw_only=True):
     """Packs that were dispensed or decommissioned here by mistake, and never left.
 
     A quantity means the last ones that a ``patient`` or a ``ward`` got, or else the last decommissioned ones.
+    With ``part``, it is the last part of one pack that the ``patient`` got. For an implant, this means "not used".
     """
 
+    part: bool = False
     patient: _Text | None = None
     ward: _Text | None = None
 

@@ -1,6 +1,7 @@
 """API operations on medicines and devices. A ``gtin`` has 14 digits."""
 
-from typing import Annotated
+from datetime import date
+from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
@@ -47,6 +48,28 @@ class ImplantsQuestion(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     patient: str | None = None
     recalled: bool = False
+
+
+class ImplantEntriesQuestion(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The entries of a ``patient``, or else of the device with a ``gtin`` and a ``serial`` number."""
+
+    patient: str | None = None
+    gtin: str | None = None
+    serial: str | None = None
+
+
+class ImplantChange(Struct, forbid_unknown_fields=True, frozen=True, kw_only=True, omit_defaults=True):
+    """A correction of an ``entry`` in the list of a ``patient``, or its ``undo``.
+
+    ``wrong-patient`` moves it ``to`` another patient. Both DIDs are null for a patient who is not known yet.
+    ``removed`` needs the day.
+    """
+
+    patient: str | None
+    entry: Annotated[str, Meta(max_length=64)]
+    action: Literal["wrong-patient", "not-used", "removed", "undo"]
+    to: str | None = None
+    removed_on: date | None = None
 
 
 class ScannedText(Struct, frozen=True):
@@ -121,6 +144,8 @@ QUARANTINES = Operation("GET /v1/products/quarantines", QuarantinesQuestion, ans
 QUARANTINE = Operation("GET /v1/products/quarantines/{quarantine}", OneQuarantine, answers.QuarantinedPacks)
 RIGHTS = Operation("GET /v1/products/rights", NoQuestion, answers.ProductRights)
 IMPLANTS = Operation("GET /v1/products/implants", ImplantsQuestion, answers.ImplantList)
+IMPLANT_ENTRIES = Operation("GET /v1/counter/implants", ImplantEntriesQuestion, answers.ImplantEntries)
+CORRECT_IMPLANT = Operation("POST /v1/counter/implants/corrections", ImplantChange, answers.ImplantEntries)
 BARCODE = Operation("GET /v1/products/barcode", ScannedText, answers.Barcode)
 CATALOG = Operation("GET /v1/products/catalog", NoQuestion, answers.Catalog)
 FOLLOW_IMPLANTS = Operation("POST /v1/products/implants", ImplantSource, answers.ImplantList)

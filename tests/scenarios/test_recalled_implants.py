@@ -66,15 +66,12 @@ def test_a_recall_finds_the_hospitals_whose_patients_have_the_device_and_only_th
     network = trade.network
     dids = {who: str(network.ask("patient", "show", who, "--node", at)["did"]) for who, at in PATIENTS.items()}
 
-    # Nobody is linked to a device who has not let the hospital know.
-    assert trade.refused("south", "implant", *scanned(0), "--patient", "pia") == "product.no_consent"
-    for patient, hospital in PATIENTS.items():
-        network.ask("consent", "grant", "--patient", patient, "--to", hospital, *LETTING, "--node", hospital)
+    # A hospital needs no consent for its own implants.
     trade.do("south", "implant", *scanned(0), "--patient", "pia")
     trade.do("west", "implant", *scanned(3), "--patient", "quinn")
     trade.do("west", "implant", *scanned(4), "--patient", "rosa")
     assert trade.refused("west", "implant", *scanned(4), "--patient", "quinn") == "product.already_dispensed"
-    assert trade.refused("east", "implant", *scanned(0), "--patient", "pia") == "product.no_consent"
+    assert trade.refused("east", "implant", *scanned(0), "--patient", "pia") == "product.not_holder"
 
     # Rosa's comes out again before anything is known.
     trade.do("west", "return", *scanned(4))

@@ -19,6 +19,7 @@ from caretrace.operations import product as operations
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.product import Ending, Finding, Reason
 from cli.command import CliCommand, CommandResult, render_result
+from cli.commands.product.implant_entries import list_entries
 from cli.commands.product.packs import (
     PackIdentifier,
     build_pack_selection,
@@ -48,13 +49,7 @@ _from_ward = click.option(
 )
 _instead_of = click.option("--instead-of", metavar="PATIENT", help="The patient who was recorded for it by mistake.")
 _IF_PAST = "do not use it. If the patient has it already, record that with --past"
-_PATIENT_HINTS = {
-    "product.recalled": _IF_PAST,
-    "product.expired": _IF_PAST,
-    "product.quarantined": _IF_PAST,
-    "product.already_dispensed": "this pack may be a copy. If the wrong patient was recorded, add --instead-of "
-    "PATIENT; if none was, add --past",
-}
+_PATIENT_HINTS = {"product.recalled": _IF_PAST, "product.expired": _IF_PAST, "product.quarantined": _IF_PAST}
 
 
 @click.command(
@@ -223,6 +218,7 @@ def _if_any(goods: dict[str, Any]) -> dict[str, Any]:
 @_past
 @_from_ward
 @_instead_of
+@click.option("--part", is_flag=True, help="The patient gets some of its contents. The pack stays where it is.")
 @with_transaction_session
 def dispense_to_patient(session: Session, pack: PackIdentifier, who: str, **options: Any) -> CommandResult:
     """Dispense a pack to a patient, from the stock or from a ward.
@@ -231,6 +227,17 @@ def dispense_to_patient(session: Session, pack: PackIdentifier, who: str, **opti
     numbers, name the lot.
     """
     return _give_to_patient(session, "dispense", pack, find_did(session, who), options)
+
+
+def _hint_if_dispensed(options: Json) -> str:
+    """Advise only the options that the command has, and that were not given."""
+    advice = {
+        "part": "If patients share it, add --part.",
+        "instead_of": "If the wrong patient was recorded, add --instead-of PATIENT.",
+        "past": "If no patient was recorded, add --past.",
+    }
+    unused = (text for option, text in advice.items() if option in options and not options[option])
+    return " ".join(("this pack may be a copy.", *unused))
 
 
 def _give_to_patient(session: Session, name: str, pack: PackIdentifier, patient: str, options: Json) -> CommandResult:
@@ -242,6 +249,8 @@ def _give_to_patient(session: Session, name: str, pack: PackIdentifier, patient:
         result = run_operation(session, name, request)
     except CareTraceError as error:
         error.hint = _PATIENT_HINTS.get(error.code, error.hint)
+        if error.code == "product.already_dispensed":
+            error.hint = _hint_if_dispensed(options)
         if error.code == "product.not_holder" and not pack.serial:
             error.hint = "receive and unpack the goods. If a ward has them, add --from-ward NAME"
         raise
@@ -317,9 +326,12 @@ def accept_returned_pack(
 @serials_or_quantity_options
 @click.option("--patient", "who", metavar="PATIENT", help="Without serial numbers: the patient who got them.")
 @click.option("--ward", metavar="NAME", help="Without serial numbers: the ward that got them.")
+@click.option("--part", is_flag=True, help="Cancel only the last part of one pack that --patient got.")
 @with_transaction_session
 def undo_dispense_or_decommission(
     session: Session,
+    *,
+    part: bool,
     gtin: str,
     lot: str | None,
     numbers: list[str],
@@ -331,12 +343,14 @@ def undo_dispense_or_decommission(
 
     Use it only if the packs never left your premises: they can be dispensed again at once. Destroyed packs cannot be
     returned. --quantity means the last packs that --patient or --ward got, or else the last decommissioned ones.
+    For an implant, this means "not used".
     """
-    if (who and ward) or (numbers and (who or ward)):
+    if (who and ward) or (numbers and (who or ward) and not part):
         raise usage_error("name the packs in one way", "serial numbers, or --quantity with either --patient or --ward")
     request = build_pack_selection(gtin, lot, numbers, quantity) | {
         "patient": who and find_did(session, who),
         "ward": ward,
+        "part": part or None,
     }
     return run_operation(session, "undo", request)
 
@@ -516,10 +530,9 @@ def resolve_quarantine(session: Session, quarantine_id: str, finding: str) -> Co
 def record_implant(session: Session, pack: PackIdentifier, who: str, **options: Any) -> CommandResult:
     """Record which patient has a device, so that a recall finds the patient.
 
-    A patient with a key has to permit it first: consent grant --to MEMBER --action share --purpose PATSFTY
-    --category device.
+    It needs no consent. If the patient has refused that this hospital lists her implants, a recall only counts it.
     If the devices of a lot have no serial numbers, the lot is enough. With --serial-unknown, this node records only the
-    lot, and each recall in it lists the patient. When the device is taken out, use product return.
+    lot, and each recall in it lists the patient. After a mistake or a removal, use product correct-implant.
 
     If an --unverified device has no lot, its serial number counts as its lot. If it has no GTIN, give its HIBC code or
     its ISBT 128 device identifier as --gtin.
@@ -528,6 +541,8 @@ def record_implant(session: Session, pack: PackIdentifier, who: str, **options: 
         raise usage_error("--serial-unknown conflicts with the given serial number", "leave --serial-unknown out")
     patient = find_did(session, who)
     recorded = _give_to_patient(session, "implant", pack, patient, options)
+    if not _is_named(session, patient):
+        recorded = replace(recorded, note="\n".join(filter(None, (recorded.note, _UNNAMED))))
     if not (options["unverified"] or options["past"] or options["instead_of"]):
         return recorded
     found, _ = call_operation(session, operations.IMPLANTS, operations.ImplantsQuestion(patient=patient, recalled=True))
@@ -540,16 +555,34 @@ def record_implant(session: Session, pack: PackIdentifier, who: str, **options: 
     )
 
 
+_UNNAMED = (
+    "a recall will count this implant, but not name the patient: she has refused that, or has no key while "
+    "implants_without_key is off"
+)
+
+
+def _is_named(session: Session, patient: str) -> bool:
+    try:
+        return session.node.get(operations.PATIENT_IMPLANTS.path(), answers.PatientImplants, patient=patient).may_record
+    except CareTraceError:
+        return True  # The implant is recorded, and an error now would have it recorded twice.
+
+
 @click.command("implants", cls=CliCommand, example="caretrace product implants --recalled --node hospital")
 @click.option("--patient", "who", metavar="PATIENT", help="Only this patient's implants: name or DID.")
 @click.option("--recalled", is_flag=True, help="Only recalled implants.")
+@click.option("--history", is_flag=True, help="With --patient: this hospital's own entries, with their corrections.")
 @with_read_only_session
-def list_implants(session: Session, who: str | None, recalled: bool) -> CommandResult:
+def list_implants(session: Session, who: str | None, recalled: bool, history: bool) -> CommandResult:
     """List the implants that this member follows, and which of them are recalled.
 
     A device is possibly recalled if some of its lot are, and its serial number is unknown or not confirmed.
-    Patients who have withdrawn their consent are not named.
+    Patients who have refused it, or have revoked their consent, are not named.
     """
+    if history:
+        if who is None or recalled:
+            raise usage_error("--history lists all entries of one patient", "--history --patient PATIENT")
+        return list_entries(session, find_did(session, who))
     patient = None if who is None else find_did(session, who)
     question = operations.ImplantsQuestion(patient=patient, recalled=recalled)
     return _implants_output(session, *call_operation(session, operations.IMPLANTS, question))
@@ -696,8 +729,12 @@ def _goods(
     serial: str = "",
     serials: Sequence[str] = (),
     quantity: int = 1,
+    *,
+    part: bool = False,
     **_: object,
 ) -> str:
+    if part:
+        return f"a part of {_goods(act, gtin, lot, serial, serials)}"
     kind = f"{gtin} (lot {lot})" if lot else gtin
     numbers = [serial] if serial else serials
     if len(numbers) == 1:

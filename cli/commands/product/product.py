@@ -6,9 +6,9 @@ from cli.command import CommandGroup
 
 _SECTIONS = {
     "Check": ("verify", "scan", "trace", "lot", "stock", "rights"),
-    "Manufacture": ("commission", "uncommission", "correct-lot", "derive"),
-    "Ship and receive": ("pack", "unpack", "ship", "shipments", "receive", "cancel", "lost", "statement"),
-    "Dispense": ("dispense", "implant", "implants", "follow", "issue", "return", "decommission", "undo"),
+    "Manufacture": ("commission", "uncommission", "correct-lot"),
+    "Ship and receive": ("pack", "unpack", "ship", "shipments", "receive", "cancel", "lost"),
+    "Dispense": ("dispense", "implant", "implants", "correct-implant", "issue", "return", "decommission", "undo"),
     "Recall and quarantine": ("recall", "undo-recall", "quarantine", "cases", "case", "resolve"),
     "Name products": ("import", "names"),
     "Exchange events": ("capture", "events"),
@@ -18,12 +18,14 @@ _SECTIONS = {
 @click.group(
     cls=CommandGroup,
     sections=_SECTIONS,
+    unlisted=("derive", "follow", "statement"),
     elsewhere={
         "cancel": "cli.commands.product.operations:cancel_shipment",
         "capture": "cli.commands.product.epcis:capture_epcis_document",
         "case": "cli.commands.product.queries:show_quarantine",
         "cases": "cli.commands.product.queries:list_open_quarantines",
         "commission": "cli.commands.product.operations:commission_packs",
+        "correct-implant": "cli.commands.product.implant_entries:correct_implant",
         "correct-lot": "cli.commands.product.operations:correct_lot",
         "decommission": "cli.commands.product.operations:decommission_packs",
         "derive": "cli.commands.product.operations:declare_source_lots",

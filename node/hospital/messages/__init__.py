@@ -7,7 +7,7 @@
 | ``announcements`` | tells each reader's own hospital that messages wait here, which then sends an e-mail |
 | ``watermarks`` | detects that such a hospital has lost announcements |
 | ``notices`` | writes the notices that need no officer: recalls, and charts that may be a patient's |
-| ``recall_lookup``, ``withdrawn_corrections`` | tell a chart of recalled products, and of disputes that have ended |
+| ``recall_lookup``, ``withdrawn_corrections`` | tell a chart of implants, recalls, and disputes that have ended |
 | ``product_mentions`` | tells whether a record names a recalled product |
 | ``wiring`` | connects them |
 """

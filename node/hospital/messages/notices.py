@@ -8,6 +8,7 @@ from functools import partial
 import msgspec
 from typing_extensions import override
 
+from caretrace.answers.product import Product
 from caretrace.keys.did import parse_did
 from caretrace.protocol.codec import tagged_digest
 from caretrace.protocol.declaring import StateReader
@@ -192,11 +193,9 @@ class RecallNoticeWorker(SingleJobWorker):
         news = await in_thread(self._list_recalls, reads_only=True)
         in_force = defaultdict[tuple[bytes, str], set[bytes]](set)
         for recall in news.recalls:
-            product = recall.product
-            name = " ".join(filter(None, (product.name, product.strength))) if product else f"GTIN {recall.gtin}"
             for did in dict.fromkeys((*recall.patients, *recall.possibly)):
                 details = PrivateMessageDetails(
-                    about=name[:512],
+                    about=name_for_patients(recall.gtin, recall.product),
                     reference=recall.lot,
                     is_uncertain=did in recall.possibly,
                     level=recall.level or 0,
@@ -222,6 +221,11 @@ class RecallNoticeWorker(SingleJobWorker):
         words = _RETRACTIONS[kind].format(product, batch)
         details = PrivateMessageDetails(about=product, reference=batch, words=words)
         return [*kept, build_notice(kind, details, self._context.wall_ms(), wrong[-1].id)]
+
+
+def name_for_patients(gtin: str, product: Product | None) -> str:
+    """Return how notices and charts name a product."""
+    return " ".join(filter(None, (product.name, product.strength))) if product else f"GTIN {gtin}"
 
 
 def _with_recall(notice: StoredMessage, messages: list[StoredMessage]) -> list[StoredMessage]:

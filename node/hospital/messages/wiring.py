@@ -1,16 +1,18 @@
 """Connects the components that carry messages."""
 
+from node.hospital.access_log.daily_entries import DailyAccessLogger
 from node.hospital.mail.mailer import MailSubscriptions
 from node.hospital.member.context import MemberContext
 from node.hospital.messages.announcements import AnnouncementWorker
 from node.hospital.messages.exchange import PatientMessageExchange
 from node.hospital.messages.notices import ListRecalls, RecallNoticeWorker, UnjustifiedAccessNoticeWorker, build_notice
-from node.hospital.messages.recall_lookup import PatientRecallNoticeLookup
+from node.hospital.messages.recall_lookup import PatientProductLookup
 from node.hospital.messages.store import MessageStore, PrivateMessageDetails
 from node.hospital.messages.withdrawn_corrections import WithdrawnCorrectionLookup
 from node.hospital.records.release.chart_holds import ChartHolds
 from node.hospital.records.release.guardian_limits import GuardianRecordFilter
 from node.hospital.records.search.record_search import RecordSearchService
+from node.hospital.supply_chain.implants import ImplantRegistry
 from node.hospital.vault.data_keys import DataKeyStore
 
 
@@ -31,6 +33,8 @@ class MessagingComponents:
         list_recalls: ListRecalls,
         *,
         records: RecordSearchService,
+        implants: ImplantRegistry,
+        access_log: DailyAccessLogger,
     ) -> None:
         """Connect the components; nothing is read or sent yet."""
         self.context = context
@@ -40,7 +44,7 @@ class MessagingComponents:
         self.announcements = AnnouncementWorker(context, data_keys, self.store, mail.announce_message)
         self.recall_notices = RecallNoticeWorker(context, self.store, list_recalls)
         self.verdict_notices = UnjustifiedAccessNoticeWorker(context, self.store)
-        self.recall_lookup = PatientRecallNoticeLookup(context, self.store, records)
+        self.recall_lookup = PatientProductLookup(context, self.store, records, implants, access_log)
         self.withdrawn_corrections = WithdrawnCorrectionLookup(context, self.store)
         self.answering = (
             self.exchange,

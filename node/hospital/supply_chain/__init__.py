@@ -8,7 +8,9 @@
 | ``recipients``, ``recipient_store`` | the one record of who got an item |
 | ``off_ledger`` | records recipients without a transaction: of unverified packs, of a ward's goods, and past ones |
 | ``labels`` | reads product numbers, and compares lots |
-| ``implants``, ``implant_sharing`` | lists implants and checks their consent, and tells them to other hospitals |
+| ``opened_packs`` | records the patients who got parts of one pack |
+| ``implants``, ``implant_sharing`` | lists implants and decides who is named, and tells them to other hospitals |
+| ``implant_corrections``, ``implant_readers`` | corrects an implant's entry, and decides which nurses see it |
 | ``recall_entry``, ``local_recalls`` | enters and stores the published recalls of manufacturers that are no members |
 | ``recall_finder`` | tells which recalls name an item |
 | ``recall_plan`` | works out which packs a recall on the ledger names, also for its preview |

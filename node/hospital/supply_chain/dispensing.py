@@ -206,7 +206,7 @@ class DispensingService:
         self._check_local_records(pack, unit)
 
     def _check_local_records(self, pack: Pack, unit: LedgerUnitId) -> None:
-        if self._recipients.of_unit(unit):
+        if self._recipients.of_unit(unit) or self._recipients.implant_of_unit(unit):
             raise SupplyChainError(
                 "product.already_dispensed", f"{pack} of {pack.gtin} is recorded for a patient", "serial"
             )

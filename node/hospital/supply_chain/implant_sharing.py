@@ -58,6 +58,7 @@ class OffLedgerImplantDetails(Value, frozen=True):
     A ``scanned`` commitment without an opening was recorded for this patient by mistake. Older releases ignore it.
     For such a device that is known by lot, its ``_reference`` takes the place of the commitment.
     A ``_removal`` names a device that is not in ``by_lot`` because it was explanted or has an opening.
+    An ``_explantation`` names a removed device whose dispensing the ledger still has.
     """
 
     scanned: Annotated[tuple[Bytes32, ...], _AT_MOST]
@@ -79,6 +80,10 @@ def _reference(patient: bytes, device: GivenItem) -> bytes:
 
 def _removal(patient: bytes, device: GivenItem) -> bytes:
     return tagged_digest(b"CARETRACE/implant-unlisted/1", _reference(patient, device))
+
+
+def _explantation(commitment: bytes) -> bytes:
+    return tagged_digest(b"CARETRACE/implant-removed/1", commitment)
 
 
 class ImplantSharing:
@@ -159,7 +164,8 @@ class ImplantSharing:
             outdated = [
                 each
                 for each in earlier
-                if each.id in told_ids or (not each.series and _removal(patient, each) in removals)
+                if each.id in told_ids
+                or (_explantation(each.commitment) if each.series else _removal(patient, each)) in removals
             ]
             kept = {each.id for each in stored} - {each.id for each in outdated}
             new = [each for each in told if each.id not in kept]
@@ -205,6 +211,7 @@ class ImplantSharing:
         valid = {_reference(patient, each) for each in own if not each.is_cancelled}
         mistakes = {_reference(patient, each) for each in own} - valid
         removals = {_removal(patient, each) for each in own if not (each.is_cancelled or each in by_lot)}
+        removals |= {_explantation(patient_commitment(patient, each.salt)) for each in own if each.is_removed}
         return [*sorted(mistakes), *sorted(removals)]
 
     def _own(self, patient: bytes) -> tuple[list[GivenItem], list[GivenItem]]:

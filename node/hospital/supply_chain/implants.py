@@ -1,7 +1,20 @@
-"""Lists implanted devices, and decides whether this member may know whose they are."""
+"""Lists implanted devices, and decides whether this member may name their patients.
+
+A hospital records every device that it implants, without a consent, as it does a medicine. A recall must find it.
+It *names* the patient of such an entry, in recalls, notices and charts, unless one of these holds:
+
+* She has excluded it, or left it out of a consent: the action ``share``, the purpose ``PATSFTY``, devices.
+* She once permitted it, and has revoked that. A consent that has only run out is no refusal.
+* She has no key, and so cannot refuse, and the setting ``implants_without_key`` is off.
+
+The device is then *unnamed*: a recall counts it. This is decided at each request, so a change of mind applies to all
+her devices at once. Another hospital's implant, which this one *follows*, is named only while a consent permits it.
+"""
 
 import logging
-from functools import cache
+import sys
+from collections.abc import Sequence
+from functools import cache, partial
 
 import msgspec
 import trio
@@ -16,22 +29,41 @@ from node.hospital.supply_chain.recall_finder import LotRecall, RecallFinder
 from node.hospital.supply_chain.recipient_store import DAMAGED, GivenItem
 from node.hospital.supply_chain.recipients import RecipientRegister, current
 from node.hospital.supply_chain.stock import SupplyChainError
+from node.hospital.supply_chain.stock_store.catalog import ProductCatalog
 from node.hospital.vault.errors import RowDamagedError, VaultError
 from node.ledger.contracts.access_decisions import applicable_consents
+from node.ledger.contracts.entries import CONSENTS, PEOPLE, Patient, member_and_predecessors
 from node.ledger.contracts.people import was_registered_without_key
 from node.ledger.contracts.policy import PolicyDecision, PolicyRequest, evaluate_consents
 from node.ledger.contracts.signers import is_unclaimed_patient
-from node.ledger.views.rendering import format_time_ms
+from node.ledger.views.rendering import format_time_ms, walk_linked_list
 
 NO_CONSENT = "the patient has not consented to implant tracking by {} (purpose PATSFTY)"
 
 log = logging.getLogger("caretrace.trade")
 
 
-def _tracking_decision(state: StateReader, patient: bytes, member: str, time_s: int) -> PolicyDecision:
-    """Decide whether a patient's consents let a member keep a list of their devices: ``share`` for patient safety."""
-    wish = replace(PolicyRequest.of_member(member, action="share", purpose="PATSFTY", time_s=time_s), category="device")
-    return evaluate_consents(applicable_consents(state, patient, wish), wish)
+def _tracking_request(member: str, time_s: int) -> PolicyRequest:
+    """Ask whether a member may keep a list of a patient's devices: ``share`` for patient safety."""
+    return replace(PolicyRequest.of_member(member, action="share", purpose="PATSFTY", time_s=time_s), category="device")
+
+
+def _has_revoked(state: StateReader, patient: bytes, members: Sequence[str]) -> bool:
+    """Tell whether a patient has revoked her newest consent that let one of some members know her devices."""
+    person = PEOPLE.get(state, patient)
+    newest = person.newest_consent if isinstance(person, Patient) else None
+    for consent, entry in walk_linked_list(newest, partial(CONSENTS.get, state), sys.maxsize):
+        as_granted = [(consent, replace(entry, ended_ms=None))]
+        first_s = max(entry.time_ms // 1000, entry.provision.period.start or 0)
+        if any(evaluate_consents(as_granted, _tracking_request(each, first_s)).is_permitted for each in members):
+            return entry.ended_ms is not None
+    return False
+
+
+def _status(item: GivenItem) -> answers.ImplantStatus:
+    if item.correction:
+        return item.correction.kind
+    return "returned" if item.is_returned else "implanted"
 
 
 class ImplantRegistry:
@@ -43,25 +75,13 @@ class ImplantRegistry:
 
     tracks_without_key = True
 
-    def __init__(self, context: MemberContext, recipients: RecipientRegister, finder: RecallFinder) -> None:
+    def __init__(
+        self, context: MemberContext, recipients: RecipientRegister, finder: RecallFinder, catalog: ProductCatalog
+    ) -> None:
+        self._catalog = catalog
         self._context = context
         self._recipients = recipients
         self._finder = finder
-
-    def may_record(self, patient: bytes) -> bool:
-        """Tell whether this member may record a device that it has implanted in a patient."""
-        if is_unclaimed_patient(self._context.state, patient):
-            return self._may_name(patient)
-        return self.may_know(patient, self._context.member)
-
-    def require_permission_to_record(self, patient: bytes) -> None:
-        """Raise ``SupplyChainError`` unless this member ``may_record``."""
-        if self.may_record(patient):
-            return
-        error = SupplyChainError("product.no_consent", NO_CONSENT.format(self._context.member), "patient")
-        if not self.tracks_without_key and is_unclaimed_patient(self._context.state, patient):
-            error.hint = "a patient without a key cannot consent, and the setting implants_without_key is off"
-        raise error
 
     def require_consent(self, patient: bytes) -> None:
         """Raise ``SupplyChainError`` unless a patient's consent lets this member know her devices."""
@@ -73,33 +93,79 @@ class ImplantRegistry:
         return self._decide(patient, member).is_permitted
 
     def _decide(self, patient: bytes, member: str) -> PolicyDecision:
-        return _tracking_decision(
-            self._context.state, patient, member, self._context.ledger.head.header.time_ms // 1000
-        )
+        request = _tracking_request(member, self._context.ledger.head.header.time_ms // 1000)
+        return evaluate_consents(applicable_consents(self._context.state, patient, request), request)
 
-    def _may_name(self, patient: bytes, *, is_own_implant: bool = True) -> bool:
-        """Tell whether this member may know that a patient has a device.
+    def is_excluded(self, patient: bytes) -> bool:
+        """Tell whether a patient forbids this member to know her devices, whatever she permits."""
+        names = member_and_predecessors(self._context.member, self._context.state)
+        return any(self._decide(patient, name).reason == "excluded" for name in names)
 
-        Claiming a chart must not hide its implants from recalls. So only an exclusion ends ``tracks_without_key``.
-        """
+    def may_name(self, chart: bytes) -> bool:
+        """Tell whether this member may name the patient of its own implants that are recorded in a chart."""
+        state = self._context.state
+        patient = self._recipients.current_chart(chart)
+        if self.is_excluded(patient) or (chart != patient and self.is_excluded(chart)):
+            return False
         decision = self._decide(patient, self._context.member)
-        is_covered = self.tracks_without_key and is_own_implant and decision.reason != "excluded"
-        return decision.is_permitted or (is_covered and was_registered_without_key(self._context.state, patient))
+        if decision.is_permitted:
+            return True
+        if self.tracks_without_key and was_registered_without_key(state, chart):
+            return True  # Claiming a chart must not hide its implants from recalls.
+        if decision.reason == "narrowed" or is_unclaimed_patient(state, patient):
+            return False
+        return not _has_revoked(state, patient, member_and_predecessors(self._context.member, state))
 
     def name_patient(self, item: GivenItem) -> str | None:
-        """Return the current DID of an item's patient; None if that is lost, or this member may not know it."""
+        """Return the current DID of an item's patient; None if that is unknown, or this member may not name her."""
         if not item.patient:
             return None
         patient = self._recipients.current_chart(item.patient)
         if not item.is_implant:
             return encode_did(patient)
-        decision = self._decide(patient, self._context.member)
-        if decision.reason == "excluded":
-            return None
-        is_permitted = decision.is_permitted or self._may_name(
-            item.patient, is_own_implant=self._recipients.is_own(item)
+        if self._recipients.is_own(item):
+            return encode_did(patient) if self.may_name(item.patient) else None
+        is_permitted = any(self.may_know(each, self._context.member) for each in {patient, item.patient})
+        return encode_did(patient) if is_permitted and not self.is_excluded(patient) else None
+
+    def named_entries(self, patient: bytes) -> list[answers.ImplantEntry]:
+        """Return those of a patient's ``history`` that may be named."""
+        may_name = cache(self.may_name)
+        return [self.show_entry(each) for each in self.history(patient) if may_name(each.patient)]
+
+    def history(self, patient: bytes) -> list[GivenItem]:
+        """Return this member's own entries of a patient, the newest first: also ended and unnamed ones."""
+        items = filter(self._recipients.is_own, self._recipients.implant_history(patient))
+        # Earlier releases cancelled without a note, and so does the undo of a correction.
+        kept = [each for each in items if each.correction or not each.is_cancelled]
+        return sorted(kept, key=lambda each: each.time_ms)[::-1]
+
+    def show_entry(self, item: GivenItem) -> answers.ImplantEntry:
+        """Return an entry of the ``history`` with its recalls."""
+        recalls = self._finder.recalls_about(item.gtin, item.lot, item.is_verified)
+        device = self._show(item, recalls)
+        naming = (each for each in recalls if self._finder.involvement(each, item))
+        shown = answers.ImplantEntry(
+            entry=item.id.hex(),
+            status=_status(item),
+            gtin=item.gtin,
+            lot=item.lot,
+            serial=item.serial if device.scanned else None,
+            product=self._catalog.product(item.gtin),
+            recorded=device.implanted,
+            recorded_by=encode_did(item.pharmacist) if item.pharmacist else None,
+            moved_here=format_time_ms(item.replaced_ms) if item.replaces else None,
+            recalled=device.recalled,
+            possibly=device.possibly,
+            level=device.level,
+            reasons=[*dict.fromkeys(reason for each in naming for reason in each.reasons)],
         )
-        return encode_did(patient) if is_permitted else None
+        if correction := item.correction:
+            shown.corrected = format_time_ms(correction.time_ms)
+            shown.corrected_by = encode_did(correction.by) if correction.by else None
+            shown.removed_on = correction.removed_on or None
+            shown.is_out_of_stock = correction.kind == "not-used" and correction.keeps_dispensing
+        return shown
 
     def listed(self, patient: bytes | None = None, *, recalled: bool = False) -> list[answers.ImplantedDevice]:
         """Return the implants that this member tracks: all of them, those of one patient, or only recalled ones."""

@@ -234,7 +234,8 @@ class InventoryQueries:
     def locate(self, held: dict[bytes, Runs], items: list[GivenItem], recall: LotRecall | None) -> answers.LotHere:
         """Say where the packs of a lot are. Each of the ``concerned`` items that somebody has is named or counted."""
         given = current(items)
-        gone = unit_ranges_by_series(each.unit for each in given if each.series and not each.is_part)
+        used = (*given, *(each for each in items if each.is_removed))
+        gone = unit_ranges_by_series(each.unit for each in used if each.series and not each.is_part)
         shelf = {
             series: self._stock.recalled(series, without(runs, gone.get(series, ()))) for series, runs in held.items()
         }

@@ -10,6 +10,7 @@ from caretrace.protocol.barcodes import read_carrier
 _HIBC_CHARACTERS = f"{string.digits}{string.ascii_uppercase}-. $/+%"
 # A mistyped GTIN must not pass for another issuer's number, so O, I and L do not count as letters.
 _OTHER_DEVICE_ID = re.compile(r"(?![0-9OIL]+\Z)[A-Z][0-9A-Z]{5,22}")
+_LEADING_GTIN = re.compile(r"(?:\]\w\d)?(?:01|\(01\))([0-9]{14})")
 _DATE_IDENTIFIERS = ("11", "13", "15", "17")
 
 
@@ -35,9 +36,15 @@ class PackLabel(NamedTuple):
 def product_number(text: str) -> str:
     """Return a GTIN, or the device identifier of a HIBC or ISBT 128 code without its flag and check character.
 
+    The text may have blanks and hyphens as printed, or be a pack's whole barcode.
+
     Raises:
         Gs1Error: it is none of these.
     """
+    # A blank or a hyphen may be the check character of a HIBC code.
+    text = text.lstrip()
+    if not text.startswith(("+", "*+")):
+        text = _gtin_in_barcode(text) or re.sub(r"[\s-]", "", text).removeprefix("(01)")
     code = text.strip("*").upper().removeprefix("=/")
     if code.startswith("+"):
         # Labels print a blank check character as an underscore.
@@ -47,6 +54,16 @@ def product_number(text: str) -> str:
             raise gs1.Gs1Error("gtin", reason, "gs1.check_digit")
         code = code[1:-1].partition("/")[0]
     return code if _OTHER_DEVICE_ID.fullmatch(code) else gs1.gtin(text)
+
+
+def _gtin_in_barcode(text: str) -> str | None:
+    # A form's field loses a scanner's separators, which a GTIN at the start does not need.
+    if found := _LEADING_GTIN.match(text):
+        return found[1]
+    try:
+        return read_carrier(text).get("01")
+    except gs1.Gs1Error:
+        return None
 
 
 def normalise_lot(lot: str) -> str:

@@ -83,6 +83,11 @@ class OffLedgerRecorder:
         found = {self._recalls.involvement(recall, item) for recall in recalls}
         return next((each for each in ("recalled", "possibly") if each in found), "")
 
+    def require_no_obstacle(self, label: PackLabel) -> None:
+        """Raise ``SupplyChainError`` if there is an ``obstacle``."""
+        if obstacle := self.obstacle(label, self._recipients.with_serial(label)):
+            raise _refusal(label, obstacle)
+
     def require_usable(self, label: PackLabel, item: GivenItem) -> None:
         """Raise ``SupplyChainError`` if there is an ``obstacle_on_ward``."""
         if obstacle := self.obstacle_on_ward(label, item):
@@ -116,8 +121,7 @@ class OffLedgerRecorder:
         """
         with self._recipients.store.changing:
             for label in labels:
-                if obstacle := self.obstacle(label, self._recipients.with_serial(label)):
-                    raise _refusal(label, obstacle)
+                self.require_no_obstacle(label)
             return self._recipients.add(*(self._new(each, recipient) for each in labels))
 
     def record_fact(self, label: PackLabel, recipient: GivenItem) -> GivenItem:
@@ -127,7 +131,8 @@ class OffLedgerRecorder:
             SupplyChainError: somebody has this serial number already, or the lot is unknown.
         """
         with self._recipients.store.changing:
-            if (given := self._recipients.with_serial(label)) and not given.is_returned:
+            given = self._recipients.with_serial(label)
+            if given and not (given.is_returned or recipient.is_part):
                 raise _refusal(label, "dispensed")
             for unit in self._stock.commissioned(Pack(label.gtin, label.serial)) if label.serial else ():
                 _, lot = self._stock.series_and_lot(unit.series)
@@ -145,7 +150,7 @@ class OffLedgerRecorder:
             recipient, id=random(ID_BYTES), gtin=label.gtin, lot=label.lot, serial=label.serial, expiry=label.expiry
         )
 
-    def undo(self, label: PackLabel, items: Sequence[GivenItem | None]) -> None:
+    def undo(self, label: PackLabel, items: Sequence[GivenItem | None], by: bytes = b"") -> None:
         """Cancel entries that were a mistake. What came from a ward is that ward's again.
 
         Raises:
@@ -155,10 +160,10 @@ class OffLedgerRecorder:
         if len(undone) < len(items):
             detail = f"this member has not dispensed all of these packs in the last {UNDO_DAYS} days"
             raise SupplyChainError("product.not_dispensed", detail, "serial")
-        self._recipients.end((each for each in undone if not each.from_ward), "cancelled")
+        self._recipients.end((each for each in undone if not each.from_ward), "cancelled", by)
         for each in undone:
             if each.from_ward:
-                self._recipients.pass_on(each, GivenItem(ward=each.from_ward))
+                self._recipients.pass_on(each, GivenItem(ward=each.from_ward, pharmacist=by))
 
 
 def _refusal(label: PackLabel, obstacle: str) -> SupplyChainError:

@@ -970,13 +970,17 @@ class PackOperationUndoService:
         self._stock = stock
         self._submitter = submitter
 
-    async def undo(self, packs: Sequence[Pack]) -> list[Submission]:
+    async def undo(self, packs: Sequence[Pack], by: bytes = b"") -> list[Submission]:
         """Return packs to stock that were dispensed or decommissioned by mistake, and never left this member.
 
         Raises:
-            SupplyChainError: one of them was neither, or the protocol version does not support this.
+            SupplyChainError: one of them was neither, or was in a patient, or the protocol version lacks this.
         """
         units = [self._stock.unit(pack) for pack in packs]
+        implants = await in_thread(lambda: [*map(self._recipients.implant_of_unit, units)], reads_only=True)
+        if any(each and each.is_removed for each in implants):
+            hint = "to send it to its manufacturer: caretrace product return"
+            raise SupplyChainError("product.not_dispensed", "it was implanted and removed", "serials", hint)
         calls: dict[tuple[bytes, bytes, bytes | None], list[int]] = defaultdict(list)
         dispensed = []
         for unit in units:
@@ -985,7 +989,7 @@ class PackOperationUndoService:
                 dispensed.append(unit)
             calls[unit.series, holder, ending].append(unit.number)
         self._require_version("return the packs instead: caretrace product return")
-        await in_thread(self._recipients.end_units, dispensed, "cancelled")
+        await in_thread(self._recipients.end_units, dispensed, "cancelled", by)
         done = []
         for (series, holder, ending), numbers in calls.items():
 

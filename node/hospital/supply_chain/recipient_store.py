@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import sha256
 from threading import RLock
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -31,6 +31,26 @@ ITEMS_CACHED_MAX = 100_000
 WARD_LISTS_CACHED_MAX = 10_000
 ID_BYTES = 16
 _ROW_KEY_BYTES = 20
+_NO_PATIENT = bytes(32)
+"""Indexes the implants whose patient is not known yet."""
+
+CorrectionKind = Literal["wrong-patient", "not-used", "removed"]
+
+
+class ImplantCorrection(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Why an implant's entry has ended, who has said so, and when. ``implant_corrections`` has the rules.
+
+    Attributes:
+        by: a practitioner; empty for the operator.
+        removed_on: the day of the operation, ``YYYY-MM-DD``.
+        keeps_dispensing: the ledger was not told, so its dispensing no longer says that the patient has the device.
+    """
+
+    kind: CorrectionKind
+    by: bytes = b""
+    time_ms: int
+    removed_on: str = ""
+    keeps_dispensing: bool = False
 
 
 class GivenItem(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -50,6 +70,8 @@ class GivenItem(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         is_unconfirmed: a release up to 0.5.0 may have chosen its serial number.
         is_returned: it was brought back or explanted.
         is_cancelled: the entry was a mistake, or a newer one replaces it. It stays, so that notices are retracted.
+        correction: of an implant. It counts only while the entry is returned or cancelled.
+        replaces: the id of the implant's entry that this one took over from, at ``replaced_ms``.
     """
 
     id: bytes = msgspec.field(default_factory=lambda: random(ID_BYTES))
@@ -74,6 +96,14 @@ class GivenItem(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_returned: bool = False
     is_cancelled: bool = False
     position: int = 0
+    correction: ImplantCorrection | None = None
+    replaces: bytes = b""
+    replaced_ms: int = 0
+
+    @property
+    def is_removed(self) -> bool:
+        """Whether it was taken out of its patient. Unlike a returned item, it is in no stock."""
+        return self.is_returned and self.correction is not None and self.correction.kind == "removed"
 
     @property
     def unit(self) -> LedgerUnitId:
@@ -157,7 +187,8 @@ class RecipientStore:
             key = _unit_key(item.unit) if item.series else _key(item.gtin, item.serial or "")
             self._serials.put(key, (self._serials.get(key) or b"") + _row_key(item))
         if item.is_implant:
-            self._implants.put(item.patient, [*(self._implants.get(item.patient) or ()), _row_key(item)])
+            patient = item.patient or _NO_PATIENT
+            self._implants.put(patient, [*(self._implants.get(patient) or ()), _row_key(item)])
         return item
 
     def with_serial(self, gtin: str, serial: str) -> list[GivenItem]:
@@ -189,6 +220,10 @@ class RecipientStore:
                 if DAMAGED not in items:
                     self._cached.put(group.key, items, 1 + len(items))
             return items
+
+    def successor_of(self, item: GivenItem) -> GivenItem | None:
+        """Return the newest entry that ``replaces`` an implant's."""
+        return next((each for each in reversed(self.of_group(_group_of(item))) if each.replaces == item.id), None)
 
     def of_ward(self, group: ItemGroup, ward: str) -> Iterator[GivenItem]:
         """Yield a ward's entries in a group that may still count, the newest first. Hold ``changing`` meanwhile."""
@@ -232,8 +267,8 @@ class RecipientStore:
             return sorted(self._longer_lots.get(ItemGroup(gtin, lot).key, ()))
 
     def implants(self, patient: bytes | None) -> list[GivenItem]:
-        """Return the entries about implants of one patient, or of all."""
-        lists = self._implants.values() if patient is None else [self._implants.get(patient) or []]
+        """Return the entries about implants of one patient, or of all. An empty DID means no known patient."""
+        lists = self._implants.values() if patient is None else [self._implants.get(patient or _NO_PATIENT) or []]
         return self._read(key for keys in lists for key in keys)
 
 

@@ -14,7 +14,14 @@ from caretrace.protocol.product_state import SERIES, UNITS, SeriesEntry
 from node.hospital.member.context import MemberContext
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.supply_chain.labels import PackLabel
-from node.hospital.supply_chain.recipient_store import GivenItem, ItemGroup, RecipientStore, series_group
+from node.hospital.supply_chain.recipient_store import (
+    CorrectionKind,
+    GivenItem,
+    ImplantCorrection,
+    ItemGroup,
+    RecipientStore,
+    series_group,
+)
 from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore
 from node.hospital.supply_chain.stock import Pack, StockLocator, SupplyChainError
 from node.hospital.supply_chain.stock_store.store import StockStore
@@ -82,8 +89,11 @@ class RecipientRegister:
                 labelled = replace(item, gtin=lot.gtin, lot=lot.lot, serial=self._serials.printed(item.unit))
                 dispensed = UNITS.get(state, unit_id(*item.unit)).dispensed
                 if dispensed and dispensed.patient == item.commitment:
-                    time_ms = item.time_ms or dispensed.time_ms
-                    yield replace(labelled, time_ms=time_ms, is_returned=False, is_cancelled=False)
+                    labelled = replace(labelled, time_ms=item.time_ms or dispensed.time_ms)
+                    if item.correction and item.correction.keeps_dispensing:
+                        yield labelled
+                    else:
+                        yield replace(labelled, is_returned=False, is_cancelled=False, correction=None)
                 elif not item.commitment or item.is_returned or item.is_cancelled:
                     yield labelled
 
@@ -119,12 +129,18 @@ class RecipientRegister:
         """Return who has a unit from this member."""
         return next(reversed(self._own_packs(current(self.resolved(self.store.of_unit(unit))))), None)
 
+    def implant_of_unit(self, unit: LedgerUnitId) -> GivenItem | None:
+        """Return the entry of a unit that this member has implanted, also if it was removed since."""
+        implants = (each for each in self._own_packs(self.resolved(self.store.of_unit(unit))) if each.is_implant)
+        return next((each for each in implants if each.is_removed or current([each])), None)
+
     def with_serial(self, label: PackLabel) -> GivenItem | None:
         """Return who has the item with a serial number from this member, or else has returned an unverified one."""
         if not label.serial:
             return None
         units = self._stock.commissioned(Pack(label.gtin, label.serial))
-        unverified = (each for each in self.store.with_serial(label.gtin, label.serial)[::-1] if not each.is_cancelled)
+        stored = self.store.with_serial(label.gtin, label.serial)[::-1]
+        unverified = (each for each in stored if not (each.is_cancelled or each.is_part))
         return next(filter(None, (*map(self.of_unit, units), *unverified)), None)
 
     def without_serial(self, label: PackLabel) -> list[GivenItem]:
@@ -162,8 +178,12 @@ class RecipientRegister:
 
     def implants_of(self, patient: bytes | None) -> list[GivenItem]:
         """Return the devices that one patient has, also from before her MRNs have moved, or those of all patients."""
-        charts: Sequence[bytes | None] = [None] if patient is None else self.charts_of(patient)
-        return current(self.resolved(item for chart in charts for item in self.store.implants(chart)))
+        return current(self.implant_history(patient))
+
+    def implant_history(self, patient: bytes | None) -> list[GivenItem]:
+        """Return the same with the entries that have ended. An empty DID means those without a known patient."""
+        charts: Sequence[bytes | None] = self.charts_of(patient) if patient else [patient]
+        return [*self.resolved(item for chart in charts for item in self.store.implants(chart))]
 
     def is_own(self, item: GivenItem) -> bool:
         """Tell whether this member, or one that it has taken over, has given an item out."""
@@ -193,6 +213,7 @@ class RecipientRegister:
 
     def pass_on(self, item: GivenItem, recipient: GivenItem) -> GivenItem:
         """Replace an item's entry with one for another recipient. It takes over the ledger's dispensing."""
+        now_ms = self._context.wall_ms()
         successor = replace(
             item,
             id=GivenItem().id,
@@ -202,10 +223,17 @@ class RecipientRegister:
             is_implant=recipient.is_implant,
             from_ward="" if recipient.ward else item.ward or item.from_ward,
             # A correction changes who got the item, not when.
-            time_ms=self._context.wall_ms() if item.ward else item.time_ms,
+            time_ms=now_ms if item.ward else item.time_ms,
             salt=item.salt if item.patient == recipient.patient else b"",
+            replaces=b"",
+            replaced_ms=0,
         )
-        return self.store.change(update=[replace(item, commitment=b"", is_cancelled=True)], add=[successor])[0]
+        ended = replace(item, commitment=b"", is_cancelled=True)
+        if item.is_implant:
+            kind: CorrectionKind = "not-used" if recipient.ward else "wrong-patient"
+            ended = replace(ended, correction=ImplantCorrection(kind=kind, by=recipient.pharmacist, time_ms=now_ms))
+            successor = replace(successor, replaces=item.id, replaced_ms=now_ms)
+        return self.store.change(update=[ended], add=[successor])[0]
 
     def bind(self, committed: GivenItem) -> None:
         """Give a unit's entry the commitment that the ledger has accepted. It may have been corrected meanwhile."""
@@ -213,12 +241,21 @@ class RecipientRegister:
             if item := self.of_unit(committed.unit):
                 self.store.change(update=[replace(item, commitment=committed.commitment, salt=committed.salt)])
 
-    def end(self, items: Iterable[GivenItem], how: Literal["returned", "cancelled"]) -> None:
+    def end(self, items: Iterable[GivenItem], how: Literal["returned", "cancelled"], by: bytes = b"") -> None:
         """Record that recipients no longer have their items. With a commitment, it counts once the ledger agrees."""
-        ended = [replace(each, is_returned=how == "returned", is_cancelled=how == "cancelled") for each in items]
+        not_used = ImplantCorrection(kind="not-used", by=by, time_ms=self._context.wall_ms())
+        ended = [
+            replace(
+                each,
+                is_returned=how == "returned",
+                is_cancelled=how == "cancelled",
+                correction=not_used if each.is_implant and how == "cancelled" else each.correction,
+            )
+            for each in items
+        ]
         self.store.change(update=ended)
 
-    def end_units(self, units: Iterable[LedgerUnitId], how: Literal["returned", "cancelled"]) -> None:
+    def end_units(self, units: Iterable[LedgerUnitId], how: Literal["returned", "cancelled"], by: bytes = b"") -> None:
         """Do the same for whoever has some units."""
         with self.store.changing:
-            self.end(filter(None, map(self.of_unit, units)), how)
+            self.end(filter(None, map(self.of_unit, units)), how, by)

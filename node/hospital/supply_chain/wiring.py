@@ -11,6 +11,7 @@ from node.hospital.supply_chain.arrivals import IncomingGoodsQueries
 from node.hospital.supply_chain.deliveries import PartnerMessageWorker
 from node.hospital.supply_chain.dispensing import DispensingService, PharmacistActionRecorder
 from node.hospital.supply_chain.epcis.store import EventStore
+from node.hospital.supply_chain.implant_corrections import ImplantCorrectionService
 from node.hospital.supply_chain.implant_sharing import ImplantSharing
 from node.hospital.supply_chain.implants import ImplantRegistry
 from node.hospital.supply_chain.inventory import InventoryQueries, QuarantineQueries
@@ -18,6 +19,7 @@ from node.hospital.supply_chain.local_recalls import LocalRecallStore
 from node.hospital.supply_chain.lost_arrivals import LostArrivalWorker
 from node.hospital.supply_chain.lot_stock import LotStockLocator
 from node.hospital.supply_chain.off_ledger import OffLedgerRecorder
+from node.hospital.supply_chain.opened_packs import OpenedPackRecorder
 from node.hospital.supply_chain.operations import (
     ContainerDispositionService,
     LotAmendmentService,
@@ -93,7 +95,18 @@ class SupplyChainComponents:
         )
         self.deliveries = PartnerMessageWorker(context, self.stock_store, self.stock, self.lists)
         self.reports = RecallReportWorker(context, self.stock_store, self.stock, self.deliveries, recipients)
-        self.implants = ImplantRegistry(context, recipients, finder)
+        self.implants = ImplantRegistry(context, recipients, finder, self.stock_store.catalog)
+        self.implant_corrections = ImplantCorrectionService(
+            context,
+            recipients,
+            self.stock,
+            self.lot_stock,
+            self.handovers,
+            self.dispensing,
+            self.undo_service,
+            self.commit_waiter,
+        )
+        self.opened_packs = OpenedPackRecorder(recipients, self.stock, self.lot_stock, self.dispensing, self.off_ledger)
         self.implant_sharing = ImplantSharing(context, recipients, self.implants)
         self.lost_arrivals = LostArrivalWorker(
             context, self.stock_store, self.stock, recipients, self.deliveries, self.reports.rescan

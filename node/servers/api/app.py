@@ -46,6 +46,7 @@ from node.servers.api.epcis import EpcisRoutes
 from node.servers.api.examples import INTRODUCTION
 from node.servers.api.fhir import FhirRoutes
 from node.servers.api.hl7_inbox import Hl7InboxRoutes
+from node.servers.api.implant_lists import ImplantListRoutes
 from node.servers.api.implant_pages import ImplantRecordingRoutes, PatientImplantRoutes
 from node.servers.api.known_until import KNOWN_UNTIL, KnownUntilMiddleware, newest_block_time
 from node.servers.api.ledger import BlockStreamRoutes, LedgerLookupRoutes, TransactionRoutes, VerificationRoutes
@@ -122,6 +123,7 @@ _OF_GOODS = (
     PharmacyNoticeRoutes,
     ImplantRoutes,
     ImplantRecordingRoutes,
+    ImplantListRoutes,
     PatientImplantRoutes,
 )
 ROUTE_GROUPS = (

@@ -19,6 +19,7 @@ from node.hospital.supply_chain.recipient_store import GivenItem
 from node.hospital.supply_chain.stock import Pack, SupplyChainError
 from node.hospital.supply_chain.verification import decide_verdict
 from node.servers.api import authorization
+from node.servers.api.implant_lists import log_correction
 from node.servers.api.own_charts import find_activated_charts
 from node.servers.api.recipient_operations import record_or_submit
 from node.servers.api.responses import PatientDid, decode_json, parse_did_param
@@ -60,14 +61,20 @@ class ImplantRecordingRoutes:
         self._trade = services.supply_chain
         self._barcodes = BarcodeReader(services.ledger, services.supply_chain)
         self._verdicts = PackFactCollector(services)
+        self._services = services
 
     @route("GET /v1/counter/device", reveals=DisclosureLevel.GOODS, people=_STAFF)
-    async def device(self, text: Scanned, lot: InQuery = "", serial: InQuery = "") -> DeviceVerdict:
-        """The verdict on a device. ``text`` is its barcode or, with ``lot`` or ``serial``, its product number."""
+    async def device(
+        self, text: Scanned, lot: InQuery = "", serial: InQuery = "", expiry: InQuery = ""
+    ) -> DeviceVerdict:
+        """The verdict on a device. ``text`` is its barcode or, with ``lot`` or ``serial``, its product number.
+
+        A typed label may also have its ``expiry``, as ``YYMMDD``.
+        """
 
         async def work() -> DeviceVerdict:
             if lot or serial:
-                return await self._verdict(PackLabel(text, lot or None, serial or None).normalised())
+                return await self._verdict(PackLabel(text, lot or None, serial or None, expiry or None).normalised())
             read, fault = await self._barcodes.read(text)
             if fault not in (None, "scan.separators"):
                 raise SupplyChainError(str(fault), "the scanner has changed the barcode", "text")
@@ -114,6 +121,9 @@ class ImplantRecordingRoutes:
             returned = await in_thread(trade.recipients.with_serial, label, reads_only=True)
             return await in_thread(trade.off_ledger.obstacle, with_lot, returned, reads_only=True) or "not-covered"
         if label.serial:
+            pack = Pack(label.gtin, label.serial)
+            if await in_thread(lambda: any(map(trade.recipients.implant_of_unit, trade.stock.commissioned(pack)))):
+                return "dispensed"  # It was removed from a patient.
             facts = await self._verdicts.facts(Pack(label.gtin, label.serial, label.lot, label.expiry))
         else:
             facts = await trade.verification.lot_facts(
@@ -134,14 +144,18 @@ class ImplantRecordingRoutes:
         patient = read_patient_code(self._ledger, body.patient)
 
         async def work() -> DeviceVerdict:
-            wrong = await in_thread(self._implant, body.label, None, reads_only=True) if body.corrects else None
+            if body.corrects:
+                wrong = await in_thread(self._implant, body.label, None, reads_only=True)
+                await self._log_correction(request, wrong.patient, patient)
+            else:
+                wrong = None
             operation = goods.Implant(
                 **body.label._asdict(),
                 patient=encode_did(patient),
                 unverified=True,
-                past=body.past,
+                past=body.past or body.corrects,
                 from_ward=body.from_ward,
-                instead_of=encode_did(wrong.patient) if wrong else None,
+                instead_of=encode_did(wrong.patient) if wrong and wrong.patient else None,
             )
             return await self._run(operation, body.label, request)
 
@@ -155,12 +169,13 @@ class ImplantRecordingRoutes:
         body=JSON.of(CounterImplant),
     )
     async def undo_implant(self, request: Request) -> DeviceVerdict:
-        """Cancel an implant that was recorded by mistake. The response is that of a new scan."""
+        """Mark an implant as not used, and put it back into stock. The response is that of a new scan."""
         body = decode_json(await request.body(), CounterImplant)
         patient = read_patient_code(self._ledger, body.patient)
 
         async def work() -> DeviceVerdict:
             item = await in_thread(self._implant, body.label, patient, reads_only=True)
+            await self._log_correction(request, patient)
             if item.serial:
                 operation = goods.Undo(gtin=item.gtin, serials=[item.serial])
             else:
@@ -168,6 +183,9 @@ class ImplantRecordingRoutes:
             return await self._run(operation, body.label, request)
 
         return await translate_supply_chain_errors(work())
+
+    async def _log_correction(self, request: Request, *patients: bytes) -> None:
+        await log_correction(self._services, authorization.caller_did(request) or b"", *patients)
 
     def _implant(self, label: PackLabel, patient: bytes | None) -> GivenItem:
         """Return a patient's newest entry about a device, or without a patient the one with its serial number."""
@@ -207,7 +225,8 @@ class PatientImplantRoutes:
         return PatientImplants(
             hospital=self._trade.member,
             implants=await in_thread(self._with_names, shown, reads_only=True),
-            may_record=self._trade.implants.may_record(did),
+            may_record=await in_thread(self._trade.implants.may_name, did, reads_only=True),
+            is_excluded=is_shown[0] and self._trade.implants.is_excluded(did),
             withheld=not all(is_shown),
         )
 

@@ -190,7 +190,7 @@ class PatientMessageRoutes:
 
     @route("GET /v1/patient-recalls", reveals=DisclosureLevel.RECORDS, people=authorization.allow_chart_readers)
     async def recalled_products(self, request: Request, patient: PatientDid) -> RecalledProducts:
-        """The recalled products that a patient got, as far as a clinician may read those medicines and devices.
+        """A patient's scanned implants and recalled products, as far as a clinician may read medicines and devices.
 
         The audit trail shows this as a listing of the patient's records.
         """

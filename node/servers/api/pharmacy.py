@@ -1,7 +1,8 @@
 """The routes of the pages for pharmacists: the counter, receiving, and the work on recalls."""
 
 import logging
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Annotated
 
 import msgspec
@@ -33,6 +34,7 @@ from node.hospital.access_log.daily_entries import operator_named
 from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
 from node.hospital.supply_chain.dispensing import WARD
+from node.hospital.supply_chain.implant_corrections import implant_at_counter_error
 from node.hospital.supply_chain.labels import PackLabel
 from node.hospital.supply_chain.sending import Submission
 from node.hospital.supply_chain.serials import LedgerUnitId, is_placeholder_serial
@@ -78,6 +80,7 @@ class CounterPack(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_on
     """A pack at the counter, and the ``patient`` or else the ``ward`` that gets it.
 
     If it has no serial number, its ``lot`` names it. Once it is dispensed, it also needs its ``handover``.
+    With ``part``, the patient gets or has got only some of its contents.
     """
 
     gtin: str
@@ -89,6 +92,7 @@ class CounterPack(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_on
     ward: Annotated[str, msgspec.Meta(min_length=1, max_length=128)] = WARD
     unchecked: bool = False
     unverified: bool = False
+    part: bool = False
 
     @property
     def label(self) -> PackLabel:
@@ -155,7 +159,14 @@ class DispensingRoutes:
 
     async def _verdict(self, named: CounterPack, pack: Pack | None, *, is_guessed: bool = False) -> CounterVerdict:
         if self._trade.off_ledger.is_unverifiable(named.label):
-            return await in_thread(self._unverified.verdict, named.label, named.handover, is_guessed, reads_only=True)
+            shown = await in_thread(self._unverified.verdict, named.label, named.handover, is_guessed, reads_only=True)
+        else:
+            shown = await self._ledger_verdict(named, pack, is_guessed=is_guessed)
+        if named.serial:
+            shown.parts = len(await in_thread(self._trade.opened_packs.parts, named.label, reads_only=True)) or UNSET
+        return shown
+
+    async def _ledger_verdict(self, named: CounterPack, pack: Pack | None, *, is_guessed: bool) -> CounterVerdict:
         facts = await self._facts(named, pack, is_guessed=is_guessed)
         shown = _show_verdict(facts)
         shown.gtin = named.gtin
@@ -182,7 +193,24 @@ class DispensingRoutes:
                 # The pack in hand may never have left the shelf. An undo would hide the patient from recalls.
                 shown.unconfirmed = True
                 shown.may_undo = False
+        if pack is not None and await in_thread(self._has_implant, pack, shown.may_undo, reads_only=True):
+            shown.is_implant = True
+            shown.may_undo = shown.may_give = shown.may_give_unchecked = False
+            if shown.colour == "green":
+                shown.answer, shown.colour = "dispensed", "red"  # The ledger has refused its late dispensing.
         return shown
+
+    def _has_implant(self, pack: Pack, with_contents: bool) -> bool:
+        """Tell whether a pack is recorded as an implant. An undo would also reach the contents of a case."""
+        packs = self._trade.packaging.with_contents([pack]) if with_contents else [pack]
+        units = (unit for each in packs for unit in self._trade.stock.commissioned(each))
+        return any(map(self._trade.recipients.implant_of_unit, units))
+
+    async def _change_part(self, named: CounterPack, change: Callable[[PackLabel, bytes], None]) -> CounterVerdict:
+        if named.patient is None:
+            raise SupplyChainError("request.invalid", "a part of a pack needs its patient", "patient")
+        await in_thread(change, named.label, read_patient_code(self._services.ledger, named.patient))
+        return await self._verdict(named, self._pack(named))
 
     @route("GET /v1/counter/custody", reveals=DisclosureLevel.GOODS, people=authorization.allow_own_pharmacists)
     async def custody(self, gtin: InQuery, serial: InQuery | None = None, lot: InQuery | None = None) -> Custody:
@@ -232,6 +260,8 @@ class DispensingRoutes:
 
         async def work() -> CounterVerdict:
             named = body.normalised()
+            if named.part:
+                return await self._change_part(named, partial(self._trade.opened_packs.give, by=pharmacist))
             if named.unverified and self._trade.off_ledger.is_unverifiable(named.label):
                 return await in_thread(self._unverified.give, named.label, patient, named.ward, pharmacist)
             pack = self._pack(named)
@@ -269,12 +299,19 @@ class DispensingRoutes:
         body=JSON.of(CounterPack),
     )
     async def undo(self, request: Request) -> CounterVerdict:
-        """Return a pack that was dispensed by mistake to stock, within 10 days. The response is that of a new scan."""
+        """Return a pack that was dispensed by mistake to stock, within 10 days. The response is that of a new scan.
+
+        It refuses an implant. With ``part``, it cancels the last part that ``patient`` got.
+        """
         body = decode_json(await request.body(), CounterPack)
         pharmacist = _pharmacist(request)
 
         async def work() -> CounterVerdict:
             named = body.normalised()
+            if named.part:
+                undone = await self._change_part(named, self._trade.opened_packs.undo)
+                self._trade.on_recalls_changed()
+                return undone
             if self._trade.off_ledger.is_unverifiable(named.label):
                 undone = await in_thread(self._unverified.undo, named.label, named.handover)
                 self._trade.on_recalls_changed()
@@ -285,6 +322,8 @@ class DispensingRoutes:
                 raise SupplyChainError(
                     "product.not_dispensed", "this member has not dispensed this pack in the last 10 days"
                 )
+            if await in_thread(self._has_implant, pack, True, reads_only=True):
+                raise implant_at_counter_error()
             given = await in_thread(self._trade.recipients.of_unit, self._trade.stock.unit(pack), reads_only=True)
             if given and given.from_ward:
                 raise SupplyChainError("product.already_dispensed", "the ward has given this pack to a patient")

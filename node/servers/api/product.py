@@ -424,7 +424,8 @@ class ImplantRoutes:
                 return self._implants.listed(recalled=recalled)
             others = (each.other for each in list_patient_links(self._services, patient))
             dids = dict.fromkeys([patient, *(other for other in others if other is not None)])
-            return [line for did in dids for line in self._implants.listed(did, recalled=recalled)]
+            # Under her DID, an unnamed implant would be named.
+            return [line for did in dids for line in self._implants.listed(did, recalled=recalled) if line.patient]
 
         return await trio.to_thread.run_sync(found)
 

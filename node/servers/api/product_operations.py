@@ -127,9 +127,10 @@ async def _take_back(operation: goods.TakeBack, trade: SupplyChainComponents) ->
 
 
 @submit_operation.register
-async def _undo(operation: goods.Undo, trade: SupplyChainComponents) -> list[Submission]:
+async def undo_on_ledger(operation: goods.Undo, trade: SupplyChainComponents, by: bytes = b"") -> list[Submission]:
+    """Put packs back into stock, ``by`` a practitioner or the operator."""
     if operation.quantity is None:
-        return await trade.undo_service.undo(await _with_contents(_numbered(operation), trade))
+        return await trade.undo_service.undo(await _with_contents(_numbered(operation), trade), by)
     return await trade.undo_service.undo(trade.lot_stock.ended_last(*_counted_lot(operation), operation.quantity))
 
 

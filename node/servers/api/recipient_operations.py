@@ -12,7 +12,7 @@ from node.hospital.supply_chain.recipient_store import GivenItem
 from node.hospital.supply_chain.sending import Submission
 from node.hospital.supply_chain.stock import Pack, SupplyChainError, check_expiry_matches_lot
 from node.hospital.supply_chain.wiring import SupplyChainComponents
-from node.servers.api.product_operations import ISSUED_MAX, dispense_from_stock, submit_operation
+from node.servers.api.product_operations import ISSUED_MAX, dispense_from_stock, submit_operation, undo_on_ledger
 from node.servers.api.responses import parse_did_param
 
 log = logging.getLogger("caretrace.trade")
@@ -23,6 +23,12 @@ ToPatient = goods.Dispense | goods.Implant
 async def record_or_submit(operation: goods.Form, trade: SupplyChainComponents, by: bytes = b"") -> list[Submission]:
     """Run any supply chain operation, ``by`` a practitioner or the operator. Return its transactions, if it has any."""
     match operation:
+        case goods.Dispense(part=True):
+            await in_thread(_give_part, operation, trade, by)
+            return []
+        case goods.Undo(part=True):
+            await in_thread(_undo_part, operation, trade)
+            return []
         case goods.Dispense() | goods.Implant():
             return await _give_to_patient(operation, trade, by)
         case goods.Issue() if _is_unverifiable(operation, trade):
@@ -34,7 +40,7 @@ async def record_or_submit(operation: goods.Form, trade: SupplyChainComponents, 
         case goods.TakeBack():
             return await _take_back(operation, trade)
         case goods.Undo():
-            return await _undo(operation, trade)
+            return await _undo(operation, trade, by)
     return await submit_operation(operation, trade)
 
 
@@ -78,8 +84,6 @@ async def _give_to_patient(operation: ToPatient, trade: SupplyChainComponents, b
     (label,) = _labels(operation)
     patient = parse_did_param(operation.patient, "patient")
     recipient = GivenItem(patient=patient, pharmacist=by, is_implant=isinstance(operation, goods.Implant))
-    if recipient.is_implant:
-        trade.implants.require_permission_to_record(patient)
     submitted = list[Submission]()
     if not await in_thread(_pass_on, operation, label, recipient, trade):
         submitted = await _give_new(operation, label, recipient, trade)
@@ -97,7 +101,6 @@ def _pass_on(operation: ToPatient, label: PackLabel, recipient: GivenItem, trade
             return False
         if source.is_implant:
             recipient = replace(recipient, is_implant=True)
-            trade.implants.require_permission_to_record(recipient.patient)
         contents = _contents(source, trade)
         if not (operation.past or operation.instead_of):
             trade.off_ledger.require_usable(label, source)
@@ -195,6 +198,29 @@ async def _record_past(label: PackLabel, recipient: GivenItem, trade: SupplyChai
     return submitted
 
 
+# --- Parts of a pack --------------------------------------------------------------------------------------------------
+
+
+def _give_part(operation: goods.Dispense, trade: SupplyChainComponents, by: bytes) -> None:
+    (label,) = _labels(operation)
+    if operation.from_ward or operation.instead_of:
+        hint = "to correct a part's patient, undo it and record it again"
+        raise SupplyChainError("request.invalid", "a part comes from no ward and no other patient", "part", hint)
+    if trade.off_ledger.is_unverifiable(label) and not (operation.unverified or operation.past):
+        raise _no_member(label)
+    trade.opened_packs.give(label, parse_did_param(operation.patient, "patient"), by, is_past=operation.past)
+    if operation.past:
+        trade.on_recalls_changed()
+
+
+def _undo_part(operation: goods.Undo, trade: SupplyChainComponents) -> None:
+    labels = _labels(operation)
+    if len(labels) > 1 or (operation.quantity or 1) > 1 or operation.ward or not operation.patient:
+        raise SupplyChainError("request.invalid", "name one pack, and the patient who got the part", "part")
+    trade.opened_packs.undo(labels[0], parse_did_param(operation.patient, "patient"))
+    trade.on_recalls_changed()
+
+
 # --- Returns and mistakes ---------------------------------------------------------------------------------------------
 
 
@@ -213,7 +239,7 @@ async def _take_back(operation: goods.TakeBack, trade: SupplyChainComponents) ->
     return await submit_operation(operation, trade)
 
 
-async def _undo(operation: goods.Undo, trade: SupplyChainComponents) -> list[Submission]:
+async def _undo(operation: goods.Undo, trade: SupplyChainComponents, by: bytes) -> list[Submission]:
     named = {operation.patient, operation.ward} - {None}
     if len(named) > (operation.quantity is not None) or (named and operation.serials):
         raise SupplyChainError(
@@ -226,15 +252,15 @@ async def _undo(operation: goods.Undo, trade: SupplyChainComponents) -> list[Sub
         items = await in_thread(_with_serials, labels, trade)
     local = [each for each in items if each.from_ward or not each.commitment]
     if not (named or local):
-        return await submit_operation(operation, trade)
+        return await undo_on_ledger(operation, trade, by)
     if len(items) < len(labels):
         raise SupplyChainError("product.not_dispensed", "this member has not dispensed all of these packs", "serial")
     contents = await in_thread(lambda: [each for case in local for each in _contents(case, trade) if each not in local])
-    await in_thread(trade.off_ledger.undo, labels[0], local)
-    await in_thread(trade.off_ledger.undo, labels[0]._replace(lot=None), contents)
+    await in_thread(trade.off_ledger.undo, labels[0], local, by)
+    await in_thread(trade.off_ledger.undo, labels[0]._replace(lot=None), contents, by)
     trade.on_recalls_changed()
     packs = [_pack_of(each, trade) for each in items if each.commitment and not each.from_ward]
-    return await trade.undo_service.undo(await in_thread(trade.packaging.with_contents, packs)) if packs else []
+    return await trade.undo_service.undo(await in_thread(trade.packaging.with_contents, packs), by) if packs else []
 
 
 def _with_serials(labels: list[PackLabel], trade: SupplyChainComponents) -> list[GivenItem]:

@@ -6,6 +6,7 @@ from msgspec import UNSET
 
 from caretrace.answers.product import CounterVerdict
 from caretrace.keys.did import encode_did
+from node.hospital.supply_chain.implant_corrections import implant_at_counter_error
 from node.hospital.supply_chain.labels import PackLabel
 from node.hospital.supply_chain.recipient_store import GivenItem, ItemGroup
 from node.hospital.supply_chain.wiring import SupplyChainComponents
@@ -42,6 +43,7 @@ class UnverifiedCounter:
             product=self._trade.stock_store.catalog.product(label.gtin),
         )
         if given:
+            shown.is_implant = given.is_implant or UNSET
             shown.given = format_time_ms(given.time_ms)
             shown.given_by = encode_did(given.pharmacist) if given.pharmacist else None
             shown.handover = UNSET if label.serial else _handover_of(given)
@@ -58,7 +60,9 @@ class UnverifiedCounter:
     def undo(self, label: PackLabel, handover: str | None) -> CounterVerdict:
         """Remove a pack that was dispensed by mistake, and return the verdict of a new scan."""
         given = self._find(label, handover)
-        self._service.undo(label, [None if given and given.is_implant else given])
+        if given and given.is_implant:
+            raise implant_at_counter_error()
+        self._service.undo(label, [given])
         return self.verdict(label, None)
 
     def _find(self, label: PackLabel, handover: str | None) -> GivenItem | None:

@@ -9,7 +9,7 @@ import { doing, save } from './view.js';
 /**
  * @typedef {{ gtin: string, product?: { name: string, strength: string | null }, lot: string, serial: string | null,
  *   scanned: boolean, recalled: boolean, possibly: boolean, hospital: string, implanted: string }} Implant
- * @typedef {{ hospital: string, implants: Implant[], may_record: boolean, withheld: boolean }} Implants
+ * @typedef {{ hospital: string, implants: Implant[], may_record: boolean, withheld: boolean, is_excluded: boolean }} Implants
  */
 
 /**
@@ -36,14 +36,15 @@ function line({ names }, implant) {
 function permission({ me, network, patient, names, scopes }, found, reload) {
   const hospital = names.hospital(found.hospital);
   if (found.may_record) return html`<p class="soft" id="implants-allowed">${words('implants.allowed', { hospital })}</p>`;
-  if (scopes && !scopes.includes('consent')) return omitted;
+  const refused = html`<p id="implants-refused">${words('implants.why', { hospital })} ${found.is_excluded ? words('implants.excluded') : ''}</p>`;
+  if (found.is_excluded || (scopes && !scopes.includes('consent'))) return refused;
   const allow = doing(async () => {
     const forOther = patient === me.did ? null : parseDid(patient);
     await grant(me, network, { members: [found.hospital], actions: ['share'], purposes: ['PATSFTY'], categories: ['device'], patient: forOther });
     await reload();
   });
   return html`
-    <p>${words('implants.why', { hospital })}</p>
+    ${refused}
     <p class="no-print"><button id="allow-implants" @click=${allow}>${words('implants.allow', { hospital })}</button></p>`;
 }
 

@@ -8,6 +8,7 @@ import { birthday, day, time, words } from '../words/words.js';
 import { formatRecall } from './chart/annotations.js';
 import { details } from './chart/banner.js';
 import { Chart, recallsOf } from './chart/chart.js';
+import { implantGaps, scannedImplants } from './chart/implants.js';
 import { codeField, didIn } from './codes.js';
 import { arrivingRecords } from './gaps.js';
 import { takeLaunch } from './launch.js';
@@ -204,12 +205,17 @@ function recordsPlace({ here, patient, purposeOf, overview: first }, warnings, o
   });
 }
 
-/** A pack or an implant is no record, so a chart without records can have recalls. They are added when known. */
+/** A pack or an implant is no record, so a chart without records can have implants and recalls. They are added when known. */
 function productsWithoutRecords(file) {
+  const { names } = file.here;
   const place = h('div', { class: 'stack', id: 'recalls' }, h('p', { class: 'soft' }, words('chart.scannedProducts'), ' ', words('chart.recallsLimited')));
-  recallsOf(file, false).then(({ recalls, unanswered }) => {
-    place.prepend(...recalls.map((recall) => h('p', { class: 'card alarm', role: 'alert' }, formatRecall(recall))));
-    if (unanswered.length) place.append(h('p', {}, words('chart.noRecalls', { hospitals: file.here.names.hospitals(unanswered) })));
+  recallsOf(file, false).then((told) => {
+    const { recalls, unanswered } = told;
+    place.prepend(
+      ...recalls.filter((recall) => !recall.is_listed).map((recall) => h('p', { class: 'card alarm', role: 'alert' }, formatRecall(recall))),
+      h('div', { class: 'chart' }, h('section', { class: 'panel', 'data-section': 'devices' },
+        h('h2', {}, words('chart.section.devices')), told.implants?.length > 0 && scannedImplants(names, told), implantGaps(names, told))));
+    if (unanswered.length) place.append(h('p', {}, words('chart.noRecalls', { hospitals: names.hospitals(unanswered) })));
   });
   return place;
 }

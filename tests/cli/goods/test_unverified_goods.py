@@ -94,7 +94,6 @@ def test_a_recall_is_counted_before_anybody_is_told_and_can_be_undone_and_entere
 
 
 def test_a_recalled_implant_is_recorded_only_as_past_and_is_followed_with_a_consent_and_taken_out(network):
-    assert product(network, f"implant {TO_PIA} --serial 1", 4)["code"] == "product.no_consent"
     network.chain.grant(PIA, provision(members=("north", "south"), actions=("share",), purposes=("PATSFTY",)))
     product(network, f"issue {OF_LOT} --serial 1 --ward Theatre --unverified")
     product(network, f"{RECALL} --serial 1 --yes")
@@ -115,21 +114,20 @@ def test_a_recalled_implant_is_recorded_only_as_past_and_is_followed_with_a_cons
     assert product(network, "implants")["implants"] == []
 
 
-def test_a_setting_permits_implants_for_patients_without_a_key_but_not_sharing_them(network):
+def test_a_setting_names_patients_without_a_key_but_shares_none_of_their_implants(network):
     keyless = register_without_key(network)
     implant = f"implant {OF_LOT} --serial 1 --patient {keyless} --unverified"
     network.nodes["north"].supply_chain.implants.tracks_without_key = False
-    assert "implants_without_key" in product(network, implant, 4)["hint"]
+    assert "implants_without_key" in network.run("product", *implant.split(), "--node", "north").output
+    assert [each["patient"] for each in product(network, "implants")["implants"]] == [None]
 
     for node in network.nodes.values():
         node.supply_chain.implants.tracks_without_key = True
-    product(network, implant)
 
     assert [each["patient"] for each in product(network, "implants")["implants"]] == [keyless]
     north = network.nodes["north"].supply_chain.implant_sharing
     assert trio.run(north.on_notes_request, "south", parse_did(keyless)) == b""
     assert product(network, f"follow --patient {keyless} --from north", 4, "south")["code"] == "product.no_consent"
-    assert product(network, f"implant {TO_PIA} --serial 2", 4)["code"] == "product.no_consent"
 
 
 def test_the_recall_of_a_manufacturer_that_has_joined_finds_the_earlier_packs(network):

@@ -36,25 +36,20 @@ def test_a_device_goes_from_the_pharmacy_through_the_theatre_to_its_patient(tmp_
         staff.write("#scan", code_of("0001") + ENTER)
         staff.see("#verdict.green", "Hip stem")
         staff.press("#record")
-        staff.see("#said", "has not allowed")
-        check(staff, "403")
+        staff.see("#verdict", "The implant is recorded")
+        staff.see("#implant-list", "Serial 0001")
+        check(staff)
 
         sign_in(phone, pages, network, "pia")
         phone.press("nav a[href^='#records']")
-        phone.press("#implants summary")
-        phone.press("#allow-implants")
         phone.see("#implants-allowed")
-        staff.press("#record")
-        staff.see("#verdict", "The implant is recorded")
-        staff.see("#not-in-chart", "not in the chart")
-        check(staff)
-        phone.run("location.reload()")
         phone.see("#implants li", "Hip stem")
         check(phone)
 
         network.ask("patient", "export", "--as", "pia", "--out", str(tmp_path / "file"), "--node", "north")
         assert json.loads((tmp_path / "file/implants/north.json").read_text())[0]["serial"] == "0001"
 
+        correct_the_hip(staff, network)
         record_screws(staff, network)
         see_the_recall_in_a_chart_without_records(staff, network, pia)
 
@@ -63,9 +58,24 @@ def see_the_recall_in_a_chart_without_records(staff, network, pia):
     network.ask("consent", "grant", "--patient", "pia", "--to", "nina", "--purpose", "TREAT", "--node", "north")
     network.ask("product", "recall", "--gtin", GTIN, "--lot", "S-1", "--yes", "--node", "north")
     staff.run("location.hash = arguments[0]", f"#patient/{pia}")
-    staff.see("#recalls", "only scanned in the theatre")
-    staff.see("#recalls [role=alert]", "Recalled: Hip stem, batch S-1")
+    staff.see("#implants-missing", "ask the patient")
+    staff.see("#scanned-implants [data-mark=danger]", "lot S-1")
+    staff.see("#scanned-implants", "serial 0001")
     check(staff)
+
+
+def correct_the_hip(staff, network):
+    def correct(status, *buttons):
+        for button in buttons:
+            staff.press(button)
+        check(staff)
+        staff.press("dialog #confirm")
+        staff.see(f"#implant-list [data-status={status}]", "0001")
+
+    for status, *more in (("removed",), ("not-used",), ("wrong-patient", "dialog #not-known")):
+        correct(status, f"#implant-list button.{status}", *more)
+        correct("implanted", "#implant-list button.undo")
+    assert len(network.ask("product", "implants", "--patient", "pia", "--node", "north")["implants"]) == 1
 
 
 def record_screws(staff, network):
@@ -77,7 +87,7 @@ def record_screws(staff, network):
     staff.write("#scan", f"(01){GTIN}(10)S-1{ENTER}")
     staff.see("#verdict.green", "S-1")
     staff.press("#record")
-    staff.see("#packs", "S-1")
+    staff.see("#implant-list", "S-1")
     assert "S-1" not in staff.see("#unrecorded", "0002")
     assert network.ask("product", "lot", *screws)["here"]["wards"] == []
     check(staff)

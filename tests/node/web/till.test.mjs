@@ -69,3 +69,17 @@ test('a lot that the scanner reads twice at once counts once and says so, but ea
   await Promise.all([till.oneMore(till.rows[0]), till.oneMore(till.rows[0])]);
   assert.equal(till.rows.filter(isWaiting).length, 3);
 });
+
+test('parts of one pack go to several patients, Enter gives out no rest, and each part is undone by itself', async () => {
+  const { till, changes } = counter();
+  for (const [patient, nowMs] of [['did:key:pia', 0], ['did:key:bo', 5000]]) {
+    await till.scanned({ text: patient, sure: true });
+    await till.scanned(PACK, false, nowMs);
+    await till.givePart(till.rows[0]);
+    await till.giveAll();
+  }
+  assert.deepEqual([till.rows.length, till.patient], [1, null]);
+  await till.undoPart(till.rows[0], 'did:key:pia');
+  assert.deepEqual(changes, [['give', '0042', 'did:key:pia'], ['give', '0042', 'did:key:bo'], ['undo', '0042', 'did:key:pia']]);
+  assert.deepEqual(till.rows[0].partsFor, ['did:key:bo']);
+});

@@ -141,6 +141,7 @@ class TrackedGoodsFilter:
             )  # The members have not registered any company prefix yet, so accept all products.
         changes: dict[str, tuple[Any, ...]] = {}
         named_count = missing_count = 0
+        new_labels = 0  # The ledger lacks nothing by a new SSCC: it gets the container when that is packed.
         for field in (*_THINGS, *QUANTITY_FIELDS):
             things = getattr(event, field, None) or ()
             found = self._followed_in(event, field, things, contents)
@@ -148,13 +149,15 @@ class TrackedGoodsFilter:
                 changes[field] = _joined(found)
             named_count += len(things)
             missing_count += found.count([])
+            if field == "epc_list" and commissions_packs(event):
+                new_labels = sum(map(_is_sscc, things))
         if not named_count and isinstance(event, AggregationEvent) and event.parent_id:
             named_count = 1
             missing_count = not self._followed(event.parent_id, contents, set())
         if named_count and missing_count == named_count:
-            return EventWithTrackedGoods(None, ("goods",))
+            return EventWithTrackedGoods(None, ("goods",) if missing_count > new_labels else ())
         part: AnyEvent = msgspec.structs.replace(event, **changes) if changes else event
-        observed: tuple[ObservationReason, ...] = ("goods",) if missing_count or not named_count else ()
+        observed: tuple[ObservationReason, ...] = ("goods",) if missing_count > new_labels or not named_count else ()
         if isinstance(part, AggregationEvent) and part.action != "OBSERVE" and not _is_sscc(part.parent_id):
             return EventWithTrackedGoods(msgspec.structs.replace(part, action="OBSERVE"), (*observed, "container"))
         if self._goes_to_others(part):

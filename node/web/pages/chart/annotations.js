@@ -5,11 +5,28 @@ import { hasWords, words } from '../../words/words.js';
 import { unique, wordsIn } from '../summary/entries.js';
 
 /** @typedef {import('./contents.js').Line} Line */
-/** @typedef {{ product: string, lot: string, is_uncertain?: boolean, reasons?: string[] }} Recall */
-/** @typedef {{ recalls: Recall[], unanswered: string[] }} Recalls */
+/** @typedef {{ product: string, lot: string, is_uncertain?: boolean, reasons?: string[], is_listed?: boolean }} Recall */
+/**
+ * @typedef {{ hospital: string, product: string, lot: string, serial: string | null, recorded: string, status: string,
+ *   removed_on: string | null, is_recalled: boolean, is_uncertain: boolean, level: number | null, reasons: string[] }} Implant
+ */
+/** @typedef {{ recalls: Recall[], unanswered: string[], implants?: Implant[], implants_unanswered?: string[] }} Recalls */
 
 /**
- * Return the recalled products that a patient got. Patients have them among their messages.
+ * Two charts of one person may both list a device. But one chart's equal screws are several.
+ * @param {Implant[][]} byChart
+ */
+function joinImplants(byChart) {
+  const seen = new Set();
+  return byChart.flatMap((implants) => {
+    const added = implants.filter((each) => !seen.has(JSON.stringify(each)));
+    for (const each of added) seen.add(JSON.stringify(each));
+    return added;
+  });
+}
+
+/**
+ * Return the recalled products that a patient got, and for a clinician her scanned implants. Patients have recalls among their messages.
  * @param {any} me
  * @param {string} patient
  * @param {boolean} isForPatient
@@ -21,7 +38,12 @@ export async function fetchRecalls(me, patient, isForPatient, charts = [patient]
     /** @type {Recalls[]} */
     const told = await Promise.all(charts.map((chart) => get(me, '/v1/patient-recalls', { patient: chart })));
     const byText = new Map(told.flatMap(({ recalls }) => recalls).map((recall) => [formatRecall(recall), recall]));
-    return { recalls: [...byText.values()], unanswered: unique(told.flatMap(({ unanswered }) => unanswered)) };
+    return {
+      recalls: [...byText.values()],
+      unanswered: unique(told.flatMap(({ unanswered }) => unanswered)),
+      implants: joinImplants(told.map(({ implants = [] }) => implants)),
+      implants_unanswered: unique(told.flatMap(({ implants_unanswered: silent = [] }) => silent)),
+    };
   }
   const status = await get(me, '/v1/status');
   const { messages, unanswered } = await fetchMessages(me, status, patient);
@@ -29,9 +51,12 @@ export async function fetchRecalls(me, patient, isForPatient, charts = [patient]
   return { recalls: notices.map(({ about = '', reference = '', ...rest }) => ({ ...rest, product: about, lot: reference })), unanswered };
 }
 
+/** @param {{ reasons?: string[] }} recall */
+export const reasonsOf = ({ reasons = [] }) => reasons.map((code) => (hasWords(`recallReason.${code}`) ? words(`recallReason.${code}`) : code));
+
 /** @param {Recall} recall */
 export function formatRecall(recall) {
-  const reasons = (recall.reasons ?? []).map((code) => (hasWords(`recallReason.${code}`) ? words(`recallReason.${code}`) : code));
+  const reasons = reasonsOf(recall);
   const product = words(recall.is_uncertain ? 'chart.possiblyRecalled' : 'chart.recalled', { product: recall.product, lot: recall.lot });
   return reasons.length ? `${product}. ${reasons.join(' ')}` : product;
 }

@@ -6,6 +6,7 @@ import { failures, recordSections } from '../record_list.js';
 import { html, omitted, render } from '../template.js';
 import { doing, troubleWords } from '../view.js';
 import { fetchRecalls } from './annotations.js';
+import { isAlarming } from './implants.js';
 import { drawWarnings } from './banner.js';
 import { Contents } from './contents.js';
 import { linesOf } from './lines.js';
@@ -43,8 +44,10 @@ function stampPrintout() {
 }
 
 /** @type {(file: RecordFile, isForPatient: boolean) => Promise<import('./annotations.js').Recalls>} After an error, no hospital has answered. */
-export const recallsOf = ({ here, patient, overview }, isForPatient) =>
-  fetchRecalls(here.me, patient, isForPatient, overview.charts).catch(() => ({ recalls: [], unanswered: overview.custodians?.length ? overview.custodians : [here.me.member] }));
+export const recallsOf = ({ here, patient, overview }, isForPatient) => fetchRecalls(here.me, patient, isForPatient, overview.charts).catch(() => {
+  const unanswered = overview.custodians?.length ? overview.custodians : [here.me.member];
+  return { recalls: [], unanswered, implants_unanswered: unanswered };
+});
 
 export class Chart {
   place = Object.assign(placeOf('chart'), { id: 'chart' });
@@ -90,10 +93,10 @@ export class Chart {
     if (gaps.length) this.#file.onChange();
   }
 
-  /** Mark the recalled products when the hospitals have answered. Nothing waits for that. */
+  /** Add the scanned implants and the recalls when the hospitals have answered. Nothing waits for that. */
   async loadRecalls() {
     this.#file.recalls = await recallsOf(this.#file, this.#contents.isPlain);
-    if (this.#file.recalls.recalls.length || this.#file.recalls.unanswered.length) this.#file.onChange();
+    if (Object.values(this.#file.recalls).some((told) => told.length)) this.#file.onChange();
   }
 
   /** Read the allergies, and nothing else. */
@@ -280,7 +283,8 @@ export function summaryOf(contents) {
     .map((section) => sectionOf(contents, { ...section, lines: section.lines.filter(({ isBloodGroup }) => !isBloodGroup) }));
   const passages = contents.section('allergies').lines.filter(({ passage }) => passage);
   const noResults = html`<section class="panel" data-section="results"><h2>${words('chart.section.results')}</h2>${absenceOf(contents, 'laboratory')}</section>`;
-  const columns = [[medicinesAndProblems(contents), devices, procedures], [results === omitted ? noResults : results, others, sourcesOf(contents)]];
+  const [leading, usual] = contents.recalls.implants?.some(isAlarming) ? [devices, omitted] : [omitted, devices];
+  const columns = [[medicinesAndProblems(contents), usual, procedures], [leading, results === omitted ? noResults : results, others, sourcesOf(contents)]];
   return html`${lastStayPanel(contents)}${passages.length ? html`<section class="panel" id="allergy-texts"><h2>${words('chart.allergyTexts')}</h2>${linesOf(contents, passages, 'allergies')}</section>` : omitted
   }<div class="columns">${columns.map((each) => html`<div class="column">${each}</div>`)}</div>`;
 }

@@ -130,10 +130,10 @@ export class Contents {
     return unique(lacking.map(({ member }) => this.file.here.names.hospital(member))).sort();
   }
 
-  /** The recalls that no line in sight names. */
+  /** The recalls that neither a line in sight nor a scanned implant names. */
   get otherRecalls() {
     const lines = WITH_PRODUCTS.flatMap((id) => this.section(id).lines);
-    return this.recalls.recalls.filter((recall) => !lines.some((line) => mayConcern(recall, line)));
+    return this.recalls.recalls.filter((recall) => !recall.is_listed && !lines.some((line) => mayConcern(recall, line)));
   }
 
   /**

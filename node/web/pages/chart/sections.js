@@ -3,6 +3,7 @@ import { hasWords, words } from '../../words/words.js';
 import { html, omitted } from '../template.js';
 import { doing } from '../view.js';
 import { formatRecall } from './annotations.js';
+import { implantGaps, scannedImplants } from './implants.js';
 import { dateOf, linesOf, markOf, recordOpener, textOpener } from './lines.js';
 import { COLUMNS, tablesOf } from './tables.js';
 
@@ -88,7 +89,8 @@ export function sectionOf(contents, section) {
   const layout = id === 'questionnaires' ? 'results' : id;
   const isRow = (/** @type {import('./contents.js').Line} */ { passage, isDenial }) => layout in COLUMNS && passage === undefined && !isDenial;
   const body = html`${gapsOf(contents, section)}${remarks}${tablesOf(contents, lines.filter(isRow), layout)}${listsOf(contents, lines.filter((line) => !isRow(line)), id)}${
-    narrativeLinks(contents, section)}${restOf(contents, section)}${olderOf(contents, lacks, id === 'alerts' ? 'chart.olderAlerts' : 'chart.older')}`;
+    narrativeLinks(contents, section)}${restOf(contents, section)}${olderOf(contents, lacks, id === 'alerts' ? 'chart.olderAlerts' : 'chart.older')}${
+    hasScanned(contents, id) ? implantGaps(contents.file.here.names, contents.recalls) : omitted}`;
   if (!contents.isPlain || contents.isOnPaper || !globalThis.matchMedia?.('(max-width: 40rem)').matches) return html`<section class="panel" data-section=${id}><h2>${title}</h2>${body}</section>`;
   // On a phone, a patient's sections are a menu. What is dangerous or recalled stays in sight.
   const count = lines.filter(({ group, isDenial }) => !['stopped', 'unlisted', 'planned', 'given', 'single', 'ward', 'admission', 'pastStay'].includes(group) && !isDenial).length;
@@ -110,6 +112,9 @@ function listsOf(contents, lines, id) {
     past.length ? html`<div data-group="pastStay"><h3>${words('chart.group.pastStay')}</h3>${linesOf(contents, past, id)}</div>` : omitted}`;
 }
 
+/** @type {(contents: Contents, id: string) => boolean} A patient has her scanned implants in a list of their own. */
+const hasScanned = (contents, id) => id === 'devices' && !contents.isPlain;
+
 /**
  * What a section says beside its lines.
  * @param {Contents} contents
@@ -117,6 +122,7 @@ function listsOf(contents, lines, id) {
  */
 function remarksOf(contents, { id }) {
   if (id === 'notes' && contents.summary.documents.length) return [html`<p class="note" id="not-summarised">${words('chart.notSummarised')}</p>`];
+  if (hasScanned(contents, id)) return [scannedImplants(contents.file.here.names, contents.recalls)];
   if (id !== 'medicines') return [];
   const { unanswered } = contents.recalls;
   const missingList = contents.phase === 'loaded' && contents.isShared('medication') && contents.summary.missingList;

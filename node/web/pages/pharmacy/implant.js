@@ -1,4 +1,4 @@
-// A nurse or a pharmacist records which patient gets a device.
+// A nurse or a pharmacist records which patient gets a device, and sees and corrects her implants.
 import { parseDid } from '../../js/bytes.js';
 import { get, post } from '../../js/node.js';
 import { listen } from '../../js/wedge.js';
@@ -8,6 +8,8 @@ import { html, omitted, render } from '../template.js';
 import { doing, h, say } from '../view.js';
 import { framed, trying } from './frame.js';
 import { productName, why } from './goods.js';
+import { implantList } from './implant_list.js';
+import { askToMove, identityOf, QUESTIONS } from './implant_questions.js';
 import { recipientSearch } from './recipient.js';
 import { camera, scannerSetup } from './scanners.js';
 import { packFacts, verdictBox } from './verdict.js';
@@ -16,18 +18,20 @@ import { packFacts, verdictBox } from './verdict.js';
  * @typedef {import('./goods.js').Here} Here
  * @typedef {{ gtin: string, lot: string | null, serial: string | null, expiry: string | null }} Label
  * @typedef {Label & { answer: string, product: import('./goods.js').Product | null, wards: string[] }} Device
- * @typedef {{ device: Device, patient: string }} Entry
+ * @typedef {import('./implant_list.js').List} List
  * @typedef {object} State
  * @property {Device | null} device
  * @property {string | null} patient
  * @property {string} sentence shown while there is no device
  * @property {string} colour of that sentence
- * @property {Entry[]} recorded the newest first
+ * @property {List | null} list the patient's, once it has arrived
+ * @property {string} listTrouble why it has not
  * @property {Device[]} scanned and not recorded
  * @property {string | null} ward that the last device without a serial number was taken from
- * @typedef {{ here: Here, state: State, update: (changes: Partial<State>) => void }} Page
+ * @typedef {{ here: Here, state: State, update: (changes: Partial<State>) => void, listRequests: number }} Page
  */
 
+const NO_PATIENT = { patient: null, list: null, listTrouble: '' };
 const USABLE = ['genuine', 'not-covered'];
 const UNCERTAIN = ['implanted', 'cannot-say', 'serial-needed', 'partly-recalled', 'arriving', 'packed'];
 
@@ -76,28 +80,104 @@ function source({ serial, wards }, lastWard) {
     </label>`;
 }
 
+/**
+ * Fetch the chosen patient's implants. An answer that a later request has overtaken is dropped.
+ * @param {Page} page
+ */
+async function loadList(page) {
+  const { here, state, update } = page;
+  const { patient } = state;
+  const turn = page.listRequests += 1;
+  const isLatest = () => turn === page.listRequests && patient === state.patient;
+  if (!patient) return;
+  try {
+    /** @type {List} */
+    const list = await get(here.me, '/v1/counter/implants', { patient });
+    if (isLatest()) update({ list, listTrouble: '' });
+    await lookStaff(here, list);
+    update({});
+  } catch (error) {
+    if (isLatest()) update({ list: null, listTrouble: `${words('implant.listFailed')} ${why(error)}` });
+  }
+}
+
+/**
+ * @param {Here} here
+ * @param {List} list
+ */
+const lookStaff = ({ names }, { entries }) => names.look(entries.flatMap((each) => [each.recorded_by, each.corrected_by]).filter(Boolean));
+
+/**
+ * The verdict on a device may be wrong after a correction, so it goes.
+ * @param {Page} page
+ */
+const afterCorrection = (page) => () => {
+  page.update({ device: null, colour: '', sentence: words('implant.corrected') });
+  return loadList(page);
+};
+
+/**
+ * Offer to move the entry of a scanned device to the chosen patient.
+ * @param {Page} page
+ * @param {Device} device
+ * @param {string} patient
+ */
+function moveHere(page, { gtin, serial }, patient) {
+  const { here, state } = page;
+  const isHers = state.list?.entries.some((each) => each.status === 'implanted' && each.gtin === gtin && each.serial === serial);
+  if (isHers) return html`<p id="already-hers">${words('implant.alreadyHers', { who: identityOf(here, patient).name })}</p>`;
+  const open = trying(async () => {
+    /** @type {List} */
+    const found = await get(here.me, '/v1/counter/implants', { gtin, serial });
+    const [entry] = found.entries;
+    if (!entry) {
+      say(words('implant.askRecorder'), true);
+      return;
+    }
+    await Promise.all([lookStaff(here, found), here.names.lookPatients(found.patient ? [found.patient] : [])]);
+    askToMove({ here, patient: found.patient, entry, onChanged: afterCorrection(page) }, patient);
+  });
+  return html`<p><button id="move-here" aria-haspopup="dialog" @click=${open}>${words('implant.correct')}</button></p>`;
+}
+
 /** @param {Page} page */
-function recordForm({ here, state, update }) {
-  const { device, patient } = state;
+function recordForm(page) {
+  const { here, state, update } = page;
+  const { device, patient, list } = state;
   if (!patient) return html`<p class="soft" id="no-recipient">${words('implant.choosePatient')}</p>`;
-  const whose = html`<p id="recipient"><strong>${words('implant.for', { who: here.names.patient(patient) })}</strong></p>`;
-  if (!device) return whose;
-  const corrects = device.answer === 'implanted';
-  const past = !corrects && !USABLE.includes(device.answer);
+  // The list says whether a recall will name her, and the nurse must know that first.
+  if (!device || !(list || state.listTrouble)) return omitted;
+  if (device.answer === 'implanted') return moveHere(page, device, patient);
+  const past = !USABLE.includes(device.answer);
   const record = trying(async (/** @type {HTMLFormElement} */ form) => {
     const ward = String(new FormData(form).get('ward') ?? '') || null;
-    await post(here.me, '/v1/counter/implants', { ...labelOf(device), patient, past, corrects, from_ward: ward });
-    const others = state.recorded.filter((each) => !(corrects && each.device.gtin === device.gtin && each.device.serial === device.serial));
-    update({ recorded: [{ device, patient }, ...others], scanned: without(state.scanned, device), ward: ward ?? state.ward });
+    await post(here.me, '/v1/counter/implants', { ...labelOf(device), patient, past, from_ward: ward });
+    update({ scanned: without(state.scanned, device), ward: ward ?? state.ward });
     // The verdict on a later scan stays.
     if (state.device === device) update({ device: null, colour: '', sentence: words('implant.done') });
+    await loadList(page);
   });
-  const action = (corrects && 'implant.correct') || (past ? 'implant.recordPast' : 'implant.record');
+  const action = past ? 'implant.recordPast' : 'implant.record';
   return html`
     <form class="stack" @submit=${record}>
-      ${whose}${source(device, state.ward)}
-      <p><button id="record" class=${corrects || past ? '' : 'main'}>${words(action)}</button></p>
+      ${source(device, state.ward)}
+      <p><button id="record" class=${past ? '' : 'main'}>${words(action, { who: identityOf(here, patient).name })}</button></p>
     </form>`;
+}
+
+/**
+ * @param {Page} page
+ * @param {string} patient
+ * @param {() => void} leave
+ */
+function patientBar({ here, state }, patient, leave) {
+  const { name, facts } = identityOf(here, patient);
+  return html`
+    <div id="recipient" class="patient-bar">
+      <p><strong>${name}</strong> <span>${facts.join(' · ')}</span></p>
+      <button id="another-patient" @click=${leave}>${words('implant.anotherPatient')}</button>
+    </div>
+    ${state.list && !state.list.is_named ? html`<p id="unnamed" class="card alarm" role="status">${words('implant.unnamed')}</p>` : omitted}`;
 }
 
 /**
@@ -116,43 +196,30 @@ function unrecordedList({ scanned, device }) {
 }
 
 /** @param {Page} page */
-function recordedList({ here, state, update }) {
-  /** @param {Entry} entry */
-  function line(entry) {
-    const { device, patient } = entry;
-    const undo = trying(async () => {
-      await post(here.me, '/v1/counter/implants/undo', { ...labelOf(device), patient });
-      update({ recorded: state.recorded.filter((each) => each !== entry), device: null, colour: '', sentence: words('implant.undone') });
-    });
-    return html`
-      <li>
-        <div>${productName(device)}<small><b>${serialOrLot(device)}</b> ${here.names.patient(patient)}</small></div>
-        <button class="undo" @click=${undo}>${words('counter.undo')}</button>
-      </li>`;
-  }
-  if (!state.recorded.length) return omitted;
-  return html`
-    <section class="card">
-      <h2>${words('implant.recorded')}</h2>
-      <ol id="packs" class="lines">${state.recorded.map(line)}</ol>
-      <p class="soft" id="not-in-chart">${words('implant.notInChart')}</p>
-    </section>`;
+function listOf(page) {
+  const { here, state: { patient, list, listTrouble } } = page;
+  if (!patient) return omitted;
+  if (listTrouble) return html`<p class="card alarm">${listTrouble} <button @click=${() => loadList(page)}>${words('implant.loadAgain')}</button></p>`;
+  if (!list) return html`<p class="soft">${words('counter.checking')}</p>`;
+  return implantList(here, list, (action, entry) => QUESTIONS[action]({ here, patient, entry, onChanged: afterCorrection(page) }));
 }
 
 /**
  * Return a function that takes a device's label or a patient's code. Only the last device gets a verdict.
  * @param {Page} page
  */
-function scanner({ here, state, update }) {
+function scanner(page) {
+  const { here, state, update } = page;
   let scans = 0;
   /** @param {string} did */
   function choose(did) {
-    update({ patient: null }); // If this code is damaged, the device must not go to the previous patient.
+    update(NO_PATIENT); // If this code is damaged, the device must not go to the previous patient.
     parseDid(did);
     update({ patient: did });
+    loadList(page);
     here.names.lookPatients([did]).then(() => update({}), () => update({}));
   }
-  return async (/** @type {{ text: string, lot?: string, serial?: string }} */ query) => {
+  return async (/** @type {{ text: string, lot?: string, serial?: string, expiry?: string }} */ query) => {
     const isPatient = query.text.trim().startsWith('did:key:');
     const turn = isPatient ? scans : scans += 1;
     say('');
@@ -172,51 +239,70 @@ function scanner({ here, state, update }) {
   };
 }
 
-/** @param {(query: any) => Promise<void>} check */
-const typedLabel = (check) => html`
-  <details id="typed">
-    <summary>${words('implant.type')}</summary>
-    <form class="stack" @submit=${doing((/** @type {HTMLFormElement} */ form) => check(Object.fromEntries(new FormData(form))))}>
-      ${plainField('text', words('implant.number'), { required: true })}
-      ${plainField('lot', words('goods.lot'))}
-      ${plainField('serial', words('goods.serial'))}
-      <p><button>${words('implant.check')}</button></p>
-    </form>
-  </details>`;
+/**
+ * The form is emptied once its device has a verdict, so that no lot stays for the next one.
+ * @param {State} state
+ * @param {(query: any) => Promise<void>} check
+ */
+function typedLabel(state, check) {
+  const submit = doing(async (/** @type {HTMLFormElement} */ form) => {
+    const { expiry, ...label } = Object.fromEntries(new FormData(form));
+    await check({ ...label, expiry: String(expiry).slice(2).replaceAll('-', '') });
+    if (state.device) form.reset();
+  });
+  return html`
+    <details id="typed">
+      <summary>${words('implant.type')}</summary>
+      <form class="stack" @submit=${submit}>
+        ${plainField('text', words('implant.number'), { required: true })}
+        ${plainField('lot', words('goods.lot'))}
+        ${plainField('serial', words('goods.serial'))}
+        <label class="field">${words('implant.expiry')}<input name="expiry" type="date" min="2000-01-01" max="2099-12-31"></label>
+        <p><button>${words('implant.check')}</button></p>
+      </form>
+    </details>`;
+}
 
 /** @param {Here} here */
 export async function show(here) {
   const field = h('input', { id: 'scan', autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' });
-  const answer = h('div');
-  const list = h('div');
-  const ready = { device: null, patient: null, scanned: [], colour: '', sentence: words('implant.ready') };
+  const [head, answer, list] = [h('div'), h('div'), h('div')];
+  const focus = () => field.focus({ preventScroll: true });
+  const ready = { ...NO_PATIENT, device: null, scanned: [], colour: '', sentence: words('implant.ready') };
   /** @type {Page} */
   const page = {
     here,
-    state: { ...ready, recorded: [], ward: null },
+    state: { ...ready, ward: null },
+    listRequests: 0,
     update(changes) {
-      Object.assign(page.state, changes);
+      const { patient } = Object.assign(page.state, changes);
+      render(patient ? patientBar(page, patient, leave) : search, head);
       render(html`${verdict(page.state)}${recordForm(page)}${unrecordedList(page.state)}`, answer);
-      render(recordedList(page), list);
+      render(listOf(page), list);
     },
   };
   const check = scanner(page);
+  const search = recipientSearch(here, { scanned: ({ text }) => check({ text }), removePatient: () => page.update(NO_PATIENT) }, focus);
+  function leave() {
+    page.update(ready);
+    /** @type {HTMLFormElement | null} */ (document.querySelector('#typed form'))?.reset();
+  }
   const tell = (/** @type {string} */ key, colour = '') => page.update({ device: null, colour, sentence: words(key) });
   page.update({});
   listen(field, {
     scanned: (/** @type {string} */ text, /** @type {boolean} */ sure) => (sure ? check({ text }) : tell('counter.scan.caps_lock', 'amber')),
     entered: () => answer.querySelector('#record.main')?.click(),
-    cancelled: () => page.update(ready),
+    cancelled: leave,
     taught: () => tell('counter.taught'),
   });
   const { video, button } = camera((text) => check({ text }));
-  const chooser = { scanned: (/** @type {{ text: string }} */ { text }) => check({ text }), removePatient: () => page.update({ patient: null }) };
   return framed('implant', html`
-    <div class="counter">
+    ${head}
+    <div class="counter implants">
       <div>
         <div class="scan"><label class="field">${words('implant.field')}${field}</label>${button}</div>
-        ${video}${answer}
+        ${video}${answer}${typedLabel(page.state, check)}${await scannerSetup()}
       </div>
-      <div>${recipientSearch(here, chooser, () => field.focus({ preventScroll: true }))}${list}${typedLabel(check)}${await scannerSetup()}</div>
+      ${list}
     </div>`);
 }

@@ -2,7 +2,7 @@
 import { words } from '../../words/words.js';
 import { html, omitted } from '../template.js';
 import { productName } from './goods.js';
-import { isReady, isWaiting } from './till.js';
+import { isReady, isWaiting, maySplit } from './till.js';
 import { sentenceOf } from './verdict.js';
 
 /**
@@ -20,7 +20,7 @@ function statusOf(here, row) {
   if (row.isBusy) return words('counter.busy');
   if (row.isUnsure) return words('counter.unsure');
   if (found.may_give || found.may_give_unchecked) return words(isWaiting(row) ? 'counter.waiting' : 'counter.inStock');
-  const isAlsoGiven = found.given && !['given-here', 'dispensed'].includes(found.answer);
+  const isAlsoGiven = (found.given || found.is_implant) && !['given-here', 'dispensed'].includes(found.answer);
   return [found, ...(isAlsoGiven ? [{ ...found, answer: 'given-here' }] : [])].map((each) => sentenceOf(here, each)).join(' ');
 }
 
@@ -44,11 +44,14 @@ function line(here, till, row) {
         <small><b>${found.serial ?? words('goods.ofLot', { lot: found.lot })}</b> ${statusOf(here, row)}</small>
         ${'may_give_unverified' in found ? html`<small>${words('counter.unverified')}</small>` : omitted}
         ${row.recipient === undefined ? omitted : html`<small class="recipient">${row.recipient ? here.names.patient(row.recipient) : row.ward ?? words('counter.toNobody')}</small>`}
+        ${(row.partsFor ?? []).map((patient) => html`<small class="part">${words('counter.partFor', { who: here.names.patient(patient) })} ${
+    isBusy ? omitted : button('undoPart', () => till.undoPart(row, patient))}</small>`)}
       </div>
       <span class="row">
         ${isWaiting(row) ? [
     button(found.may_give ? 'give' : 'unchecked', () => till.give([row], !found.may_give)),
     button('back', () => till.putBack([row]))] : omitted}
+        ${till.patient && maySplit(row) ? button('givePart', () => till.givePart(row)) : omitted}
         ${!isBusy && found.may_undo ? button('undo', () => till.undo(row)) : omitted}
       </span>
     </li>`;

@@ -1,7 +1,7 @@
 // Enters a published recall of a manufacturer that is no member. Nobody is told before its matches were shown.
 import { base64 } from '../../js/bytes.js';
 import { Trouble } from '../../js/errors.js';
-import { get, post } from '../../js/node.js';
+import { post } from '../../js/node.js';
 import { words } from '../../words/words.js';
 import { plainField } from '../search.js';
 import { html, omitted, stateful } from '../template.js';
@@ -25,28 +25,13 @@ const FILE_BYTES_MAX = 1 << 20; // As in caretrace/operations/product.py.
 const REASONS = ['contamination', 'impurity', 'sterility', 'strength', 'labelling', 'packaging', 'storage', 'malfunction',
   'falsified', 'side-effects', 'manufacturing'];
 
-/**
- * Return the GTIN that was typed, or that of a scanned pack.
- * @param {any} me
- * @param {string} text
- */
-async function gtinOf(me, text) {
-  const digits = text.replace(/^\(01\)|[\s-]/g, '');
-  if (/^\d{1,14}$/.test(digits)) return digits;
-  // This field loses a scanner's separators, which a GTIN at the start does not need.
-  return /^(?:\]\w\d)?01(\d{14})/.exec(text)?.[1] ?? (await get(me, '/v1/products/barcode', { text })).gtin;
-}
-
-/**
- * @param {any} me
- * @param {HTMLFormElement} form
- */
-async function noticeOf(me, form) {
+/** @param {HTMLFormElement} form */
+async function noticeOf(form) {
   const { gtin, name, pasted, file, level, reason, reference } = Object.fromEntries(new FormData(form));
   const saved = /** @type {File} */ (file);
   if (saved.size > FILE_BYTES_MAX) throw new Trouble('lots.unreadable', 'the file of lots is too large');
   const content = base64(new Uint8Array(await saved.arrayBuffer()));
-  return { gtin: await gtinOf(me, String(gtin)), name, pasted, file: content, level: Number(level), reason: reason || null, reference };
+  return { gtin, name, pasted, file: content, level: Number(level), reason: reason || null, reference };
 }
 
 /** @param {Matches} matches */
@@ -76,7 +61,7 @@ export function recallForm({ me }, onEntered) {
     }
     const count = trying(async (form) => {
       const before = edits;
-      const notice = await noticeOf(me, form);
+      const notice = await noticeOf(form);
       const matches = await post(me, '/v1/counter/recalls', { ...notice, dry_run: true });
       say('');
       if (before === edits) update({ preview: { notice, matches } });

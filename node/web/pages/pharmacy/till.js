@@ -20,8 +20,10 @@
  * @property {boolean} [reported]
  * @property {string} [handover]
  * @property {boolean} [unconfirmed]
+ * @property {boolean} [is_implant]
+ * @property {number} [parts] how many parts of it patients have got
  * @property {string | null} [fault]
- * @typedef {{ code: Code, found: Verdict, isInHand?: boolean, isBusy?: boolean, isUnsure?: boolean, recipient?: string | null, ward?: string, scannedMs?: number }} Row
+ * @typedef {{ code: Code, found: Verdict, isInHand?: boolean, isBusy?: boolean, isUnsure?: boolean, recipient?: string | null, ward?: string, scannedMs?: number, partsFor?: string[] }} Row
  * @typedef {object} Display
  * @property {string} colour
  * @property {string} [sentence] the key of its words; without it or an `error`, it is the verdict on `found`
@@ -49,6 +51,8 @@ const READY = { colour: '', sentence: 'counter.ready' };
 export const isWaiting = ({ isInHand, isBusy, found }) => Boolean(isInHand && !isBusy && (found.may_give || found.may_give_unchecked));
 /** @param {Row} row */
 export const isReady = (row) => isWaiting(row) && row.found.may_give;
+/** @param {Row} row A pack that was dispensed here may be open on a ward, and serve further patients. */
+export const maySplit = (row) => isReady(row) || Boolean(row.isInHand && !row.isBusy && row.found.answer === 'given-here' && !row.found.is_implant);
 /** @param {Row} row */
 const isOnlyLot = ({ found }) => !found.serial && !found.handover;
 
@@ -180,6 +184,29 @@ export class Till {
     if (unchecked) this.#link.noticesChanged();
   }
 
+  /**
+   * Give the chosen patient a part of a pack. The pack stops waiting, so that Enter does not give out the rest.
+   * @param {Row} row
+   */
+  async givePart(row) {
+    const { patient } = this;
+    if (!patient || !(await this.#change(row, 'give', { patient, part: true }))) return;
+    row.partsFor = [...row.partsFor ?? [], patient];
+    if (this.patient === patient && !this.rows.some(isWaiting)) this.patient = null;
+    this.#tellOf(row, { colour: '', sentence: 'counter.partGiven' });
+  }
+
+  /**
+   * @param {Row} row
+   * @param {string} patient
+   */
+  async undoPart(row, patient) {
+    if (!(await this.#change(row, 'undo', { patient, part: true }))) return;
+    row.partsFor?.splice(row.partsFor.lastIndexOf(patient), 1);
+    this.#tellOf(row, row.found.colour === 'red' ? {} : { colour: '', sentence: 'counter.partUndone' });
+    this.#link.noticesChanged();
+  }
+
   /** @param {Row} row */
   async undo(row) {
     if (!(await this.#change(row, 'undo'))) return;
@@ -245,6 +272,8 @@ export class Till {
     const isIdle = (/** @type {Row} */ each) => !isWaiting(each) && !each.isBusy && !each.isUnsure;
     const isSame = (/** @type {Row} */ each) => each.found.gtin === gtin
       && (serial ? each.found.serial === serial : isOnlyLot(each) && each.found.lot === lot && isIdle(each));
+    const partsFor = this.rows.filter(isSame).flatMap((each) => each.partsFor ?? []);
+    if (partsFor.length) row.partsFor = partsFor;
     this.rows = [row, ...this.rows.filter((each) => each !== replaced && !isSame(each))];
     const oldest = this.rows.length > ROWS_MAX ? this.rows.filter(isIdle).at(-1) : null;
     this.rows = this.rows.filter((each) => each !== oldest);
@@ -254,7 +283,7 @@ export class Till {
    * Returns whether it worked. After a failure the pack is checked again: it may have been recalled since its scan.
    * @param {Row} row
    * @param {string} act
-   * @param {{ patient?: string | null, ward?: string, unchecked?: boolean, unverified?: boolean }} more
+   * @param {{ patient?: string | null, ward?: string, unchecked?: boolean, unverified?: boolean, part?: boolean }} more
    */
   async #change(row, act, more = {}) {
     const { gtin, serial, lot, expiry, handover, answer } = row.found;
@@ -262,7 +291,8 @@ export class Till {
     this.#link.draw();
     try {
       row.found = await this.#link.change(act, { gtin, serial, lot, expiry, handover, ...more });
-      Object.assign(row, { isInHand: false, isBusy: false, recipient: more.patient, ward: more.ward, code: { ...row.code, handover: row.found.handover } });
+      Object.assign(row, { isInHand: false, isBusy: false, code: { ...row.code, handover: row.found.handover } });
+      if (!more.part) Object.assign(row, { recipient: more.patient, ward: more.ward });
       return true;
     } catch (/** @type {any} */ error) {
       const found = await this.#link.ask(row.code).catch(() => null);

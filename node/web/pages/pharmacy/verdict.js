@@ -18,6 +18,7 @@ export function sentenceOf({ me, names }, found) {
   if (answer === 'scan-again' && fault) return words(hasWords(`counter.${fault}`) ? `counter.${fault}` : 'counter.wrongSigns');
   if (found.may_give_unchecked) return words('counter.lastKnownGood');
   if (found.unconfirmed && ['given-here', 'dispensed'].includes(answer)) return words('counter.unconfirmed');
+  if (found.is_implant && ['given-here', 'dispensed'].includes(answer)) return words('counter.implant');
   if (answer !== 'given-here') return words(!found.serial && hasWords(`counter.lot.${answer}`) ? `counter.lot.${answer}` : `counter.${answer}`);
   const places = { when: time(given), who: by && by !== me.did && names.person(by).name };
   if (found.reported === false) return words('counter.unreported', places);
@@ -34,6 +35,7 @@ export function packFacts(found, waiting) {
     [words('goods.expires'), found.expires && expiryDay(found.expires)],
     [words('goods.lot'), found.lot],
     [words('goods.serial'), found.serial ?? (found.may_give ? words('goods.noSerial') : '')],
+    [words('counter.parts'), found.parts],
     [words('counter.counted'), !found.serial && waiting],
   ].filter(([, value]) => value);
   return html`

@@ -42,6 +42,7 @@ from node.hospital.records.release.read_messages import (
 from node.hospital.records.search.record_search import RecordRelevanceRequest
 from node.hospital.records.search.unlisted import UnlistedRequest
 from node.hospital.records.store.derivation_table import iter_chart_versions
+from node.hospital.supply_chain.recipient_store import GivenItem
 from node.servers.api.app import declared_routes
 from node.servers.api.routes import DisclosureLevel
 from node.servers.gateway.app import declare_fhir_routes
@@ -248,6 +249,7 @@ TELLS = {
     "GET /v1/patient-recalls": {"recall"},
     "custody.recalls": {"recall"},
     "custody.recalls_with_reasons": {"recall"},
+    "custody.implants": {"recall"},
     "custody.relevance": {"diagnosis"},
     "custody.keys": {"content"},
     "custody.content": {"content"},
@@ -294,6 +296,9 @@ NOT_ASKED = {
         GET /v1/sensitive-records, POST /v1/messages/list, custody.closed_to_guardian, custody.key-box-inventory,
         custody.key-boxes, custody.log, custody.message-waits, custody.message-watermark, custody.messages,
         custody.request, GET /v1/products/patient-implants, identity.activate
+    """,
+    "it serves only the hospital's own theatre, as tests/cli/goods/test_implant_lists.py checks": """
+        GET /v1/counter/implants, POST /v1/counter/implants/corrections
     """,
     "it serves a study": """
         POST /v1/accesses/{access}/view, POST /v1/studies/{study}/export, custody.research, custody.study-export,
@@ -396,7 +401,7 @@ async def ask_north(case: Case) -> dict[str, set[str]]:
         note("custody.linked", "matches", is_told=case.chart("south") in linked)
     unlisted = await ask("custody.unlisted", UnlistedRequest(case.chart(), ELI.key, 0, (record,)))
     note("custody.unlisted", "list", is_told=case.chart() not in unlisted and record not in unlisted)
-    for service in ("custody.recalls", "custody.recalls_with_reasons"):
+    for service in ("custody.recalls", "custody.recalls_with_reasons", "custody.implants"):
         learned[service] = found_in(str(await ask(service, RecordRelevanceRequest(case.chart(), ELI.key, 0, ()))))
     records = tuple(iter_chart_versions(chain.kept.state, case.chart()))
     relevance = await ask("custody.relevance", RecordRelevanceRequest(case.chart(), ELI.key, 0, records))
@@ -441,6 +446,8 @@ async def transfer(north: Site, south: Site, home: str) -> Case:
     north.node.ehr.inbox.discarded.add([f"{north.system}|{MRNS['north']}"], "digest", ("MedicationRequest",))
     recall = build_notice("recall", PrivateMessageDetails(reference=MARKERS["recall"]), 0)
     await north.node.messaging.store.add(north.chart(MRNS["north"]), recall)
+    hip = GivenItem(gtin="04012345123456", lot=MARKERS["recall"], patient=north.chart(MRNS["north"]), is_implant=True)
+    north.node.supply_chain.recipients.add(hip)
     return Case(north, south, home, account, (ELI.key, ito), allergy["resource"]["id"], patient["resource"]["id"], {})
 
 

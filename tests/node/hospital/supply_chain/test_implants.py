@@ -114,7 +114,7 @@ def test_a_hospital_that_missed_a_recall_logs_its_recalled_implants(
     hospitals.run(lambda: until(lambda: "1 recalled implants of lot" in caplog.text))
 
 
-def test_no_device_is_linked_to_a_patient_who_has_not_let_the_hospital(hospitals: Hospitals) -> None:
+def test_a_hospital_follows_no_device_of_a_patient_who_has_not_let_it(hospitals: Hospitals) -> None:
     south = hospitals.houses["south"]
     others: tuple[dict[str, Any], ...] = (
         {"purposes": ("TREAT",)},
@@ -125,13 +125,13 @@ def test_no_device_is_linked_to_a_patient_who_has_not_let_the_hospital(hospitals
 
     async def story() -> None:
         await hospitals.supplied()
+        await hospitals.settled(implant(hospitals.houses["west"], device(10), PIA.key))
         for said in (None, *others):
             if said is not None:
                 hospitals.let(PIA, "south", **said)
             with pytest.raises(SupplyChainError) as refused:
-                await implant(south, device(0), PIA.key)
+                await south.implant_sharing.import_from_hospital(PIA.key, "west")
             assert refusal(refused) == "product.no_consent"
-        assert south.stock.find(south.stock.unit(device(0))) is not None
 
     hospitals.run(story)
 

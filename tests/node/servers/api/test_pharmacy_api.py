@@ -348,7 +348,7 @@ def test_a_serial_number_that_an_older_release_may_have_chosen_for_an_implant_is
         seen = [await pharmacy.scan(serial) for serial in ("0001", "0002")]
         await pharmacy.recall("0003")
 
-        assert [(each.get("unconfirmed"), each["may_undo"]) for each in seen] == [(True, False), (None, True)]
+        assert [(each.get("unconfirmed"), each["may_undo"]) for each in seen] == [(True, False), (None, False)]
         assert (await pharmacy.notices())["recalls"][0]["possibly"] == [*FOR_PIA.values()]
 
     at_the_counter(tmp_path, work, 3)

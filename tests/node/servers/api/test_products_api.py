@@ -246,13 +246,14 @@ def test_packs_that_wait_to_be_judged_are_listed_and_overdue_after_a_day(traders
     asked(traders, tmp_path, "west", work)
 
 
-def test_implants_are_listed_with_their_patients_and_only_where_these_let_it(traders: Traders, tmp_path: Path) -> None:
+def test_implants_are_listed_with_their_patients_and_followed_only_with_a_consent(
+    traders: Traders, tmp_path: Path
+) -> None:
     traders.chain.register(PIA)
 
     async def work(client: httpx.AsyncClient) -> None:
         device = PACK | {"patient": DID}
         following = {"patient": DID, "hospital": "south"}
-        assert await act(client, "implant", **device) == (403, "product.no_consent")
         assert await act(client, "implant", gtin=GTIN, patient=DID) == (400, "request.invalid")
         for wish, expected in (
             (following, (403, "product.no_consent")),

@@ -166,3 +166,14 @@ def test_events_keep_the_names_that_their_senders_give_them(partners: Partners) 
     (found,) = store.select(query.condition, query.values, query.order, 10)
     assert store.find(found.id) == store.find(name) == found
     assert found.content["eventID"] == name
+
+
+def test_new_container_labels_are_no_goods_that_the_ledger_lacks(partners: Partners) -> None:
+    async def story() -> None:
+        alone = made(range(2)) | {"epcList": [PALLET]}
+        with_packs = made(range(2)) | {"epcList": [*units(range(2)), PALLET]}
+        with_foreign_packs = made(range(2)) | {"epcList": [*FOREIGN, PALLET]}
+        told = await outcomes(partners, "north", alone, with_packs, with_foreign_packs)
+        assert told == [("captured", []), ("captured", []), ("captured", ["goods"])]
+
+    partners.run(story)

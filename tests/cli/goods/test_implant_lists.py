@@ -1,0 +1,320 @@
+"""Who is named for an implant, who sees it, and what its corrections leave behind."""
+
+import json
+
+import pytest
+
+from caretrace.protocol.consent import Exclude, Period
+from node.hospital.access_log.store import AccessLogStorageError
+from node.hospital.member.custodian import PeerUnreachableError
+from node.hospital.records.ingest.uploads import RecordMetadata
+from tests.support.fixtures.implant_fixtures import ANA, DORA, PAULA, ROSA, RUTH, TOM, Theatre, did, in_the_theatre
+from tests.support.hospitals import content_of
+from tests.support.product_ledger import GTIN
+from tests.support.provisions import provision
+from tests.support.story import DAY_S
+
+pytestmark = pytest.mark.slow
+
+TRACKING = {"members": ("north",), "actions": ("share",), "purposes": ("PATSFTY",)}
+RECALL = f"recall --gtin {GTIN} --lot H1 --class 1 --yes"
+
+
+def exclude(theatre: Theatre, **criteria) -> None:
+    assert theatre.chain.do("consent.exclude", Exclude(provision("deny", **criteria), False), [ROSA]).code == "ok"
+
+
+def revoke(theatre: Theatre, **criteria) -> None:
+    theatre.chain.revoke(ROSA, theatre.chain.grant(ROSA, provision(**TRACKING | criteria)))
+
+
+def revoke_and_grant_again(theatre: Theatre) -> None:
+    revoke(theatre)
+    theatre.chain.grant(ROSA, provision(**TRACKING))
+
+
+def let_a_consent_run_out(theatre: Theatre) -> None:
+    theatre.chain.grant(ROSA, provision(**TRACKING, period=Period(None, theatre.chain.time_s + 60)))
+    theatre.chain.time_ms += 3_600_000
+
+
+CHOICES = {
+    "none": (lambda _: None, True),
+    "revoked": (revoke, False),
+    "revoked, and granted again": (revoke_and_grant_again, True),
+    "revoked a consent to read": (lambda theatre: revoke(theatre, actions=("read",), purposes=("TREAT",)), True),
+    "revoked another hospital's": (lambda theatre: revoke(theatre, members=("south",)), True),
+    "run out": (let_a_consent_run_out, True),
+    "excluded": (lambda theatre: exclude(theatre, **TRACKING), False),
+    "blocked one nurse": (lambda theatre: exclude(theatre, practitioners=(TOM.key,)), True),
+}
+
+
+@pytest.mark.parametrize("choice", CHOICES)
+def test_an_implant_is_always_recorded_and_her_earlier_choice_decides_if_she_is_named(tmp_path, choice):
+    choose, is_named = CHOICES[choice]
+
+    async def work(theatre: Theatre) -> None:
+        theatre.let_dora_read(ROSA)
+        choose(theatre)
+        assert (await theatre.get(ANA, "counter/implants", patient=did(ROSA)))["is_named"] == is_named
+        await theatre.record("H01", ROSA)
+        theatre.command(RECALL)
+
+        (notice,) = (await theatre.get(PAULA, "counter/notices"))["recalls"]
+        assert (notice["patients"], notice.get("unnamed")) == (([did(ROSA)], None) if is_named else ([], 1))
+        assert "H01" not in notice["shelf"]
+        assert len((await theatre.chart(ROSA))["implants"]) == len(await theatre.entries(ROSA, PAULA)) == is_named
+        assert len(theatre.command(f"implants --patient {did(ROSA)}")["implants"]) == is_named
+        own = await theatre.get(ROSA, "products/patient-implants", patient=did(ROSA))
+        assert (len(own["implants"]), own["may_record"], own["is_excluded"]) == (1, is_named, choice == "excluded")
+
+    in_the_theatre(tmp_path, work)
+
+
+@pytest.mark.parametrize(
+    ("criteria", "is_hidden"),
+    [
+        ({"practitioners": (ANA.key, TOM.key, DORA.key)}, True),
+        ({"categories": ("device",), "actions": ("read",)}, True),
+        ({"categories": ("note",)}, False),
+        ({"members": ("west",)}, False),
+    ],
+    ids=["blocked", "devices", "letters", "another hospital"],
+)
+def test_a_denial_hides_the_list_from_a_nurse_except_what_she_has_recorded(tmp_path, criteria, is_hidden):
+    async def work(theatre: Theatre) -> None:
+        theatre.let_dora_read(ROSA)
+        exclude(theatre, **criteria)
+        before = [await theatre.get(TOM, "counter/implants", patient=did(ROSA)), await theatre.chart(ROSA)]
+        entry = await theatre.record("H01", ROSA, ANA)
+        theatre.command(RECALL)
+
+        after = [await theatre.get(TOM, "counter/implants", patient=did(ROSA)), await theatre.chart(ROSA)]
+        by_serial = await theatre.get(TOM, "counter/implants", gtin=GTIN, serial="H01")
+        assert (after == before, by_serial["patient"]) == ((True, None) if is_hidden else (False, did(ROSA)))
+        if is_hidden:
+            assert await theatre.correct(ROSA, entry, "not-used", TOM) == "product.entry_changed"
+        assert await theatre.correct(ROSA, entry, "wrong-patient", ANA, to=did(RUTH)) == ""
+
+    in_the_theatre(tmp_path, work)
+
+
+@pytest.mark.parametrize(("categories", "count"), [(("medication", "note"), 0), (("device",), 1)])
+def test_the_chart_lists_implants_only_for_a_reader_of_devices(tmp_path, categories, count):
+    async def work(theatre: Theatre) -> None:
+        theatre.let_dora_read(ROSA, categories=categories)
+        await theatre.record("H01", ROSA)
+
+        chart = await theatre.chart(ROSA)
+
+        assert (len(chart["implants"]), chart["implants_unanswered"]) == (count, [])
+        for reader in (DORA, RUTH):
+            assert (await theatre.get(reader, "counter/implants", patient=did(ROSA))).get("entries", []) == []
+
+    in_the_theatre(tmp_path, work)
+
+
+def test_a_hospital_that_is_too_old_to_list_implants_is_named_and_its_recalls_stay(tmp_path, monkeypatch):
+    async def work(theatre: Theatre) -> None:
+        peers = theatre.network.nodes["south"].peers
+
+        async def request(member, name, *rest, send=peers.request):
+            if name == "custody.implants":
+                raise PeerUnreachableError("no such service")
+            return await send(member, name, *rest)
+
+        monkeypatch.setattr(peers, "request", request)
+        theatre.let_dora_read(ROSA)
+        await theatre.record("H01", ROSA)
+        theatre.command(RECALL)
+
+        chart = await theatre.chart(ROSA)
+
+        assert (chart["implants"], chart["implants_unanswered"], chart["unanswered"]) == ([], ["north"], [])
+        assert [(each["lot"], each["is_listed"]) for each in chart["recalls"]] == [("H1", False)]
+
+    in_the_theatre(tmp_path, work)
+
+
+def test_looks_and_corrections_go_into_the_access_log_and_never_onto_the_ledger(tmp_path, monkeypatch):
+    async def work(theatre: Theatre) -> None:
+        ledger = theatre.chain.kept
+        first_height = ledger.head.height + 1
+        entry = await theatre.record("H01", ROSA)
+        height = ledger.head.height
+        await theatre.entries(ROSA, TOM)
+        for action, more in (("removed", {"removed_on": "2020-05-06"}), ("wrong-patient", {"to": did(RUTH)})):
+            assert await theatre.correct(ROSA, entry, action, TOM, **more) == ""
+            theatre.chain.time_ms += 1000
+            assert await theatre.correct(ROSA, entry, "undo", TOM) == ""
+        assert ledger.head.height == height
+        assert await theatre.correct(ROSA, entry, "not-used", TOM) == ""
+        assert [(each["recorded_by"], each["corrected_by"]) for each in await theatre.entries(ROSA)] == [
+            (did(ANA), did(TOM))
+        ]
+        assert await theatre.correct(ROSA, entry, "undo", TOM) == ""
+
+        blocks = b"".join(
+            b"".join(ledger.block(each).envelopes) for each in range(first_height, ledger.head.height + 1)
+        )
+        assert ledger.head.height == height + 2
+        assert not [who for who in (ROSA, RUTH, ANA, TOM) if who.key in blocks]
+
+        def people(patient, act):
+            return {line.who for line in theatre.node.access_log.page(did(patient)).waiting if line.act == act}
+
+        assert len(people(ROSA, "update")) == len(people(RUTH, "update")) == 1
+        assert people(ROSA, "read") > people(ROSA, "update")
+
+        def fail(*_, **__):
+            raise AccessLogStorageError("the disk is full")
+
+        with monkeypatch.context() as patch:
+            patch.setattr(theatre.node.access_log, "ingest", fail)
+            assert "entries" not in await theatre.get(PAULA, "counter/implants", patient=did(ROSA))
+            assert await theatre.correct(ROSA, entry, "not-used", TOM) != ""
+        assert [each["status"] for each in await theatre.entries(ROSA)] == ["implanted"]
+
+    in_the_theatre(tmp_path, work)
+
+
+def test_after_ten_days_an_unused_device_leaves_its_patient_but_stays_out_of_stock(tmp_path):
+    async def work(theatre: Theatre) -> None:
+        entry = await theatre.record("H01", ROSA)
+        theatre.chain.time_ms += 11 * DAY_S * 1000
+        theatre.command(RECALL)
+
+        changed = theatre.command(f"correct-implant H01 --patient {did(ROSA)} --not-used")
+
+        assert [(each["status"], each["is_out_of_stock"]) for each in changed["entries"]] == [("not-used", True)]
+        here = theatre.command(f"lot --gtin {GTIN} --lot H1")["here"]
+        assert (here["patients"], here["held"]) == ([], 5)
+        theatre.command(f"return --gtin {GTIN} --serial H01")
+        assert await theatre.correct(ROSA, entry, "undo") == ""
+        assert theatre.command(f"lot --gtin {GTIN} --lot H1")["here"]["patients"] == [did(ROSA)]
+
+    in_the_theatre(tmp_path, work)
+
+
+def test_a_removed_device_returns_to_no_stock_and_leaves_a_hospital_that_follows_it(tmp_path):
+    async def work(theatre: Theatre) -> None:
+        def follow() -> list:
+            return theatre.network.ask(*f"product follow --patient {did(ROSA)} --from north --node south".split())[
+                "implants"
+            ]
+
+        theatre.chain.grant(ROSA, provision(**TRACKING | {"members": ("south",)}))
+        entry = await theatre.record("H01", ROSA)
+        assert len(follow()) == 1
+        assert await theatre.correct(ROSA, entry, "removed", removed_on="2999-01-01") == "request.invalid"
+
+        theatre.command(f"correct-implant H01 --patient {did(ROSA)} --removed")
+
+        assert follow() == []
+        assert "removed" in theatre.command(f"undo --gtin {GTIN} --serial H01", 4)["error"]["message"]
+        assert (await theatre.get(ANA, "counter/device", text=GTIN, serial="H01"))["answer"] == "dispensed"
+        theatre.command(f"correct-implant H01 --patient {did(ROSA)} --undo")
+        assert len(follow()) == 1
+
+    in_the_theatre(tmp_path, work)
+
+
+def test_a_device_whose_patient_is_not_known_yet_is_found_by_its_serial_number(tmp_path):
+    async def work(theatre: Theatre) -> None:
+        await theatre.correct(ROSA, await theatre.record("H01", ROSA), "wrong-patient")
+
+        found = await theatre.get(TOM, "counter/implants", gtin=GTIN, serial="H01")
+
+        assert found["patient"] is None
+        assert await theatre.correct(None, found["entries"][0]["entry"], "wrong-patient", TOM, to=did(RUTH)) == ""
+        assert [each["patient"] for each in theatre.command("implants")["implants"]] == [did(RUTH)]
+
+    in_the_theatre(tmp_path, work)
+
+
+@pytest.mark.parametrize(
+    "pack",
+    [
+        {"gtin": GTIN, "lot": "H1", "serial": "H01"},
+        {"gtin": GTIN, "lot": "S1"},
+        {"gtin": "04012345123456", "lot": "P1", "serial": "1"},
+        {"gtin": "04012345123456", "lot": "P1"},
+    ],
+    ids=["serial", "lot", "unverified serial", "unverified lot"],
+)
+@pytest.mark.parametrize("is_first_whole", [False, True], ids=["opened", "dispensed"])
+def test_a_recall_names_all_who_got_a_part_of_a_pack(tmp_path, pack, is_first_whole):
+    options = " ".join(f"--{name} {value}" for name, value in pack.items())
+    of_lot = "--gtin {gtin} --lot {lot}".format(**pack)
+
+    async def work(theatre: Theatre) -> None:
+        theatre.command(f"commission --gtin {GTIN} --lot S1 --expiry 900d --quantity 5")
+        first = await theatre.post(PAULA, "give", **pack, patient=did(ROSA), part=not is_first_whole, unverified=True)
+        second = await theatre.post(PAULA, "give", **pack, patient=did(RUTH), part=True)
+        assert "code" not in first
+        assert second.get("parts") == (2 - is_first_whole if "serial" in pack else None)
+        assert (await theatre.post(PAULA, "give", **pack, part=True))["code"] == "request.invalid"
+        theatre.command(f"recall {of_lot} --yes {'' if pack['gtin'] == GTIN else '--local --reference D-1'}")
+
+        def patients() -> set:
+            return {*theatre.command(f"lot {of_lot}")["here"]["patients"]}
+
+        assert patients() == {did(ROSA), did(RUTH)}
+        assert "code" not in await theatre.post(PAULA, "undo", **pack, patient=did(RUTH), part=True)
+        assert patients() == {did(ROSA)}
+        again = f"dispense {options} --patient {did(RUTH)} --part --unverified"
+        assert theatre.command(again, 4)["error"]["code"] == "product.recalled"
+        theatre.command(f"{again} --past")
+        assert patients() == {did(ROSA), did(RUTH)}
+        theatre.command(f"undo {options} {'' if 'serial' in pack else '--quantity 1'} --patient {did(RUTH)} --part")
+        assert patients() == {did(ROSA)}
+
+    in_the_theatre(tmp_path, work)
+
+
+@pytest.mark.parametrize(
+    ("typed", "number"),
+    [
+        ("+H123ABC01230H", "H123ABC01230"),
+        ("h123abc01230", "H123ABC01230"),
+        ("4 012345 12345-6", "04012345123456"),
+        ("(01)04012345123456", "04012345123456"),
+        ("]d201040123451234561731013110LOT77", "04012345123456"),
+        ("https://id.example/01/04012345123456/10/LOT77", "04012345123456"),
+    ],
+)
+def test_the_typed_label_and_the_published_recall_take_the_same_product_numbers(tmp_path, typed, number):
+    async def work(theatre: Theatre) -> None:
+        device = await theatre.get(ANA, "counter/device", text=typed, lot="LOT77", expiry="200131")
+        await theatre.post(ANA, "implants", gtin=device["gtin"], lot="LOT77", patient=did(ROSA), past=True)
+
+        matches = await theatre.post(PAULA, "recalls", gtin=typed, pasted="LOT77", level=1, reference="D-1")
+
+        assert (device["answer"], matches["gtin"], matches["patients"]) == ("expired", number, 1)
+
+    in_the_theatre(tmp_path, work)
+
+
+@pytest.mark.parametrize(("hidden", "for_nurse", "in_chart"), [("device", 0, 0), ("condition", 1, 1)])
+def test_a_hidden_record_hides_the_implant_only_if_it_is_about_a_device(tmp_path, hidden, for_nurse, in_chart):
+    async def work(theatre: Theatre) -> None:
+        resources = {
+            "device": {"resourceType": "Device", "type": {"text": GTIN}},
+            "condition": {"resourceType": "Condition"},
+        }
+        records = {}
+        for category, resource in resources.items():
+            about = RecordMetadata(patient=ROSA.key, categories=(category,))
+            records[category] = (
+                await theatre.node.uploads.upload(content_of(json.dumps(resource).encode()), about)
+            ).record
+        theatre.let_dora_read(ROSA)
+        await theatre.record("H01", ROSA)
+
+        exclude(theatre, records=(records[hidden],))
+
+        assert len(await theatre.entries(ROSA, TOM)) == for_nurse
+        assert len((await theatre.chart(ROSA))["implants"]) == in_chart
+
+    in_the_theatre(tmp_path, work)
