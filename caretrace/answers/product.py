@@ -339,6 +339,8 @@ class DeviceVerdict(Struct, kw_only=True):
     expiry: str | None
     product: Product | None
     wards: list[str]
+    expires: Omittable[Time] = UNSET
+    """The last second of the printed ``expiry``."""
 
 
 class WardList(Struct, kw_only=True):

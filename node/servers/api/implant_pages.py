@@ -18,6 +18,7 @@ from node.hospital.supply_chain.labels import PackLabel
 from node.hospital.supply_chain.recipient_store import GivenItem
 from node.hospital.supply_chain.stock import Pack, SupplyChainError
 from node.hospital.supply_chain.verification import decide_verdict
+from node.ledger.views.rendering import format_time_s
 from node.servers.api import authorization
 from node.servers.api.implant_lists import log_correction
 from node.servers.api.own_charts import find_activated_charts
@@ -93,11 +94,13 @@ class ImplantRecordingRoutes:
             answer = "dispensed"
         else:
             answer = await self._answer_in_stock(label)
+        expiry_s = self._trade.off_ledger.expiry_s(label)
         return DeviceVerdict(
             **label._asdict(),
             answer=answer,
             product=self._trade.stock_store.catalog.product(label.gtin),
             wards=sorted({each.ward for each in on_wards}),
+            expires=msgspec.UNSET if expiry_s is None else format_time_s(expiry_s),
         )
 
     def _entries(self, label: PackLabel) -> list[GivenItem]:

@@ -37,6 +37,7 @@ export default {
   'counter.give': 'Abgeben',
   'counter.undo': 'Rückgängig',
   'counter.implant': 'Es ist als Implantat eingetragen. Das lässt sich nur auf der Seite „Implantate“ berichtigen.',
+  'counter.opened': 'im Bestand, angebrochen',
   'counter.givePart': 'Teilmenge abgeben',
   'counter.undoPart': 'Teilmenge zurücknehmen',
   'counter.partFor': 'Teilmenge für {who}',

@@ -37,6 +37,7 @@ export default {
   'counter.give': 'Dispense',
   'counter.undo': 'Undo',
   'counter.implant': 'It is recorded as an implant. Only the page “Implants” can correct that.',
+  'counter.opened': 'in stock, opened',
   'counter.givePart': 'Give a part',
   'counter.undoPart': 'Undo the part',
   'counter.partFor': 'A part for {who}',

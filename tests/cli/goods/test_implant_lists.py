@@ -291,6 +291,7 @@ def test_the_typed_label_and_the_published_recall_take_the_same_product_numbers(
 
         matches = await theatre.post(PAULA, "recalls", gtin=typed, pasted="LOT77", level=1, reference="D-1")
 
+        assert device["expires"].startswith("2020-01-31")
         assert (device["answer"], matches["gtin"], matches["patients"]) == ("expired", number, 1)
 
     in_the_theatre(tmp_path, work)

@@ -85,6 +85,9 @@ function line(here, entry, correct) {
     </li>`;
 }
 
+/** @param {Entry[]} entries */
+const currentFirst = (entries) => [...entries].sort((one, other) => Number(one.status !== 'implanted') - Number(other.status !== 'implanted'));
+
 /**
  * The list never says "none": the patient may hide entries from this reader.
  * @param {Here} here
@@ -93,5 +96,5 @@ function line(here, entry, correct) {
  */
 export const implantList = (here, { entries }, correct) => html`
   <h2>${words('implant.listed', { hospital: here.names.hospital(here.me.member) })}</h2>
-  ${entries.length ? html`<ol id="implant-list" class="card lines">${entries.map((entry) => line(here, entry, correct))}</ol>` : omitted}
+  ${entries.length ? html`<ol id="implant-list" class="card lines">${currentFirst(entries).map((entry) => line(here, entry, correct))}</ol>` : omitted}
   <p class="soft" id="more-implants">${words(entries.length ? 'implant.mayBeMore' : 'implant.nothingListed')}</p>`;

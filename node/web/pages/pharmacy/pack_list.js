@@ -19,7 +19,8 @@ function statusOf(here, row) {
   const { found } = row;
   if (row.isBusy) return words('counter.busy');
   if (row.isUnsure) return words('counter.unsure');
-  if (found.may_give || found.may_give_unchecked) return words(isWaiting(row) ? 'counter.waiting' : 'counter.inStock');
+  const inStock = found.parts || row.partsFor?.length ? 'counter.opened' : 'counter.inStock';
+  if (found.may_give || found.may_give_unchecked) return words(isWaiting(row) ? 'counter.waiting' : inStock);
   const isAlsoGiven = (found.given || found.is_implant) && !['given-here', 'dispensed'].includes(found.answer);
   return [found, ...(isAlsoGiven ? [{ ...found, answer: 'given-here' }] : [])].map((each) => sentenceOf(here, each)).join(' ');
 }
@@ -44,7 +45,7 @@ function line(here, till, row) {
         <small><b>${found.serial ?? words('goods.ofLot', { lot: found.lot })}</b> ${statusOf(here, row)}</small>
         ${'may_give_unverified' in found ? html`<small>${words('counter.unverified')}</small>` : omitted}
         ${row.recipient === undefined ? omitted : html`<small class="recipient">${row.recipient ? here.names.patient(row.recipient) : row.ward ?? words('counter.toNobody')}</small>`}
-        ${(row.partsFor ?? []).map((patient) => html`<small class="part">${words('counter.partFor', { who: here.names.patient(patient) })} ${
+        ${(row.partsFor ?? []).map((patient) => html`<small class="given-part">${words('counter.partFor', { who: here.names.patient(patient) })} ${
     isBusy ? omitted : button('undoPart', () => till.undoPart(row, patient))}</small>`)}
       </div>
       <span class="row">
