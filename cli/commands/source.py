@@ -61,7 +61,7 @@ from cli.prompts import print_status
 from cli.session import home_of_node
 from cli.summary import StatusMark, Summary, format_count
 from node.formats.fhir.mrn import Mrn
-from node.hospital.access_log.daily_entries import OPERATORS_SCRIPT, operator_named
+from node.hospital.access_log.viewers import OPERATORS_SCRIPT, operator_named
 from node.hospital.access_log.waiting_entries import WaitingEntries, leave_waiting_entries
 from node.hospital.ehr.fhir.bulk import (
     JOB,

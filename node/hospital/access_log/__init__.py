@@ -22,7 +22,8 @@ access event.
 | ``patient_queries`` | serves a patient's entries and proofs, from this member and from others |
 | ``summary`` | summarises a patient's accesses by person |
 | ``daily_entries`` | logs once a day that somebody was shown something about a patient |
-| ``waiting_entries`` | takes in the accesses of commands that run without a node |
+| ``viewers`` | names those who get daily entries |
+| ``waiting_entries`` | keeps the accesses of commands that run without a node, for ``waiting_entry_worker`` |
 | ``refused_openings`` | brings a refused opening of a chart to the patient's hospitals |
 | ``notices`` | tells patients of misfiled records, and of charts that may be theirs |
 | ``officer`` | runs the privacy officer's queries, and signs their reviews |

@@ -18,9 +18,10 @@ from typing import NamedTuple
 
 from caretrace.keys.did import encode_did
 from node.hospital.access_log.days import Zone, local_date, start_of_local_day_ms
-from node.hospital.access_log.entries import DAILY, OFFICES_SOURCE, OPERATOR, PROGRAM, Access, Line
+from node.hospital.access_log.entries import DAILY, OFFICES_SOURCE, Access, Line
 from node.hospital.access_log.ingest import sanitise_text
 from node.hospital.access_log.store import LogEntryStore
+from node.hospital.access_log.viewers import Viewer
 from node.hospital.member.context import MemberContext
 from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.member.threads import in_thread
@@ -29,24 +30,6 @@ from node.ledger.contracts.entries import PEOPLE, Practitioner
 
 BATCH_PATIENTS = 100
 _LONGEST_DAY_MS = 26 * 3_600_000
-
-
-class Viewer(NamedTuple):
-    """Who is shown something, as the access log names them. The log keeps one role for each id."""
-
-    id: str
-    name: str
-    role: str
-
-
-OPERATORS_SCRIPT = Viewer("operator's script", OPERATOR, PROGRAM)
-"""Whatever asks on the node's machine, and names no person."""
-
-
-def operator_named(stated_name: str) -> Viewer:
-    """Return a person on the node's machine. Nobody checks their name."""
-    name = sanitise_text(stated_name) or OPERATOR
-    return Viewer(f"{name} as {OPERATOR}", name, OPERATOR)
 
 
 def daily_entry(viewer: Viewer, what: str, time_ms: int) -> Line:

@@ -19,9 +19,9 @@ from caretrace.protocol.codes import DELEGATED
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.own_log import ASKER_HEADER, OPERATOR_HEADER, asker_signing_bytes
 from caretrace.protocol.signatures import SignatureError, verify_signature
-from node.hospital.access_log.daily_entries import OPERATORS_SCRIPT, Viewer, operator_named
 from node.hospital.access_log.entries import PROGRAM
 from node.hospital.access_log.patient_queries import PASS_S_MAX
+from node.hospital.access_log.viewers import OPERATORS_SCRIPT, Viewer, operator_named
 from node.hospital.member.threads import in_thread
 from node.hospital.people.reader_rights import ReaderRights
 from node.hospital.services import NodeServices

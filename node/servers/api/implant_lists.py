@@ -6,8 +6,9 @@ from msgspec.structs import replace
 from caretrace.answers.product import ImplantEntries
 from caretrace.keys.did import encode_did
 from caretrace.operations.product import CORRECT_IMPLANT, IMPLANT_ENTRIES, ImplantChange
-from node.hospital.access_log.daily_entries import daily_entry, operator_named
+from node.hospital.access_log.daily_entries import daily_entry
 from node.hospital.access_log.entries import Access
+from node.hospital.access_log.viewers import operator_named
 from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
 from node.hospital.supply_chain.implant_readers import hides_devices

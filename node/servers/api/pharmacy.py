@@ -30,7 +30,7 @@ from caretrace.operations.goods import Loss, Receive, Unpack
 from caretrace.operations.product import ENTER_RECALL, UNDO_RECALL, OneRecall, PublishedRecall
 from caretrace.protocol import gs1
 from caretrace.protocol.product_state import LOTS, SERIES
-from node.hospital.access_log.daily_entries import operator_named
+from node.hospital.access_log.viewers import operator_named
 from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
 from node.hospital.supply_chain.dispensing import WARD

@@ -6,10 +6,10 @@ from typing import NamedTuple
 from starlette.requests import Request
 
 from node.hospital.access_log.anomaly_rules import OFFICER as OFFICERS_PATH
-from node.hospital.access_log.daily_entries import operator_named
 from node.hospital.access_log.entries import LIST, OFFICES_SOURCE, Access, Line
 from node.hospital.access_log.ingest import sanitise_text
 from node.hospital.access_log.officer import AccessReviewLog, OfficerQueryDetails, PrivacyOfficerIdentity
+from node.hospital.access_log.viewers import operator_named
 from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
 from node.servers.api.named_patients import decoded_response, ids_in, patients_among

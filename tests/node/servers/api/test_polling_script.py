@@ -9,8 +9,9 @@ import pytest
 import trio
 from fastapi import FastAPI
 
-from node.hospital.access_log.daily_entries import BATCH_PATIENTS, OPERATORS_SCRIPT, Viewer
+from node.hospital.access_log.daily_entries import BATCH_PATIENTS
 from node.hospital.access_log.days import start_of_local_day_ms
+from node.hospital.access_log.viewers import OPERATORS_SCRIPT, Viewer
 from node.servers.api.app import error_handlers
 from node.servers.api.authentication import OperatorAuthenticator
 from node.servers.api.middleware import AccessControlMiddleware
