@@ -9,8 +9,9 @@ from cli.command import CommandResult, is_among
 ALWAYS_A_CHANGE = (
     *("ledger prune", "restore", "vault adopt", "vault seal", "vault unpack"),
     *("members invite", "members move", "members officers", "members propose", "members recover apply"),
-    *("members rekey", "members send", "members share-for-treatment", "members vote"),
-    *("practitioner enrol", "practitioner revoke", "staff hospital", "staff name"),
+    *("members rekey", "members send", "members share-for-treatment", "members vote", "members withdraw"),
+    *("practitioner enrol", "practitioner link", "practitioner revoke", "practitioner unlink"),
+    *("login map", "staff hospital", "staff name"),
     *("audit import", "officer import", "source discard", "source import", "source pull", "source retry"),
     *("patient forget", "patient freeze", "patient move-number", "patient undo-claim", "patient unfreeze"),
     *("record hold", "record release", "record retain"),

@@ -65,16 +65,5 @@ def fetch_staff_names(session: Session, member: str | None = None) -> dict[str, 
         return {}
 
 
-def format_earlier_key_warnings(session: Session, did: str, name: str) -> list[str]:
-    """Warn if the member has another DID under a practitioner's name: that may be the same person, with a lost key."""
-    names = fetch_staff_names(session)
-    return [
-        f"{name} is also the name of {session.wallet.shown(other)}. If that is the same person, patients who have "
-        "blocked them are not protected from the new key, and must block it again. Tell your privacy officer."
-        for other in sorted(names)
-        if other != did and _folded(names[other]) == _folded(name)
-    ]
-
-
 def _folded(name: str) -> list[str]:
     return normalize("NFC", name).casefold().split()

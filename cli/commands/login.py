@@ -2,6 +2,7 @@
 
 import os
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, TextIO
 
@@ -10,11 +11,13 @@ import msgspec
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.session import Session
+from cli.account_changes import describe_coming_loss
 from cli.command import CommandGroup, CommandResult
 from cli.layout import ColouredVerdict, format_fields, format_table, printable
 from cli.options import with_read_only_session
 from cli.session import home_of_node
 from cli.summary import StatusMark
+from node.settings.config import GatewaySettings
 from node.settings.home import load_config
 
 _PAGE = "see docs/operating/sso.md"
@@ -37,7 +40,13 @@ def read_client_secret(file: Path | None) -> str:
     return secret
 
 
-@click.group(cls=CommandGroup)
+@click.group(
+    cls=CommandGroup,
+    elsewhere={
+        "accounts": "cli.commands.login_accounts:list_accounts",
+        "map": "cli.commands.login_accounts:map_accounts",
+    },
+)
 def login() -> None:
     """Single sign-on: logins of staff at the hospital's OpenID provider."""
 
@@ -76,6 +85,7 @@ def diagnose_sso_login(session: Session, secret_file: Path | None, token_file: T
         report = login_checks.check_access_token(home, settings, token)
     else:
         report = login_checks.check_browser_login(home, settings, read_client_secret(secret_file), prompt_browser_login)
+    _note_coming_loss(session, settings)
     works = all(each.state != "bad" for each in report.checks)
     claims = format_fields((printable(name), _short(value)) for name, value in report.claims.items())
     rows = [(subject, ColouredVerdict(state), *rest) for subject, state, *rest in report.checks]
@@ -88,6 +98,13 @@ def diagnose_sso_login(session: Session, secret_file: Path | None, token_file: T
         body=f"{found}\n\n{claims}".rstrip(),
         mark=StatusMark.GOOD if works else StatusMark.BAD,
     )
+
+
+def _note_coming_loss(session: Session, settings: GatewaySettings) -> None:
+    """The command also works without a node. Then nobody can say who has logged in, and ``doctor`` does so later."""
+    with suppress(CareTraceError):
+        if loss := describe_coming_loss(session, settings):
+            session.feedback.note(f"{loss}: see caretrace login accounts")
 
 
 def prompt_browser_login(address: str) -> str:

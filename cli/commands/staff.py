@@ -11,9 +11,10 @@ from caretrace.client.lookup import call_operation
 from caretrace.client.session import Session
 from caretrace.operations.people import CHANGE_STAFF, STAFF, OfMember, StaffChange
 from cli.command import CommandGroup, CommandResult
+from cli.commands.staff_links import format_namesake_warnings
 from cli.layout import format_fields, format_table
 from cli.options import normalise_id_or_member_name, scoped_to_member, with_read_only_session
-from cli.practitioner_names import find_practitioner, format_earlier_key_warnings
+from cli.practitioner_names import find_practitioner
 
 # What nodes accept (docs/spec/staff.md): control characters, and separators of lines and paragraphs, are refused.
 _STAFF_TEXT_MAX = 200
@@ -39,7 +40,7 @@ def set_staff_display_name(session: Session, who: str, name: str) -> CommandResu
     done = change_staff(session, StaffChange(names={did: check_staff_name_or_contact(name)}))
     return done.with_sentence(
         f"Patients now see {who} as {name}." if name.strip() else f"Patients see no name for {who}."
-    ).with_warnings(format_earlier_key_warnings(session, did, name))
+    ).with_warnings(format_namesake_warnings(session, did, name))
 
 
 @staff.command(

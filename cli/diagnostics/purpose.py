@@ -3,6 +3,7 @@
 What is missing here is a warning and no fault, because a hospital may have chosen it.
 """
 
+import os
 import time
 from collections.abc import Iterator
 
@@ -15,6 +16,7 @@ from caretrace.client.session import Session
 from caretrace.client.times import rfc3339_from_ms
 from caretrace.operations.operation import NoQuestion
 from caretrace.operations.source import SOURCE
+from cli.account_changes import describe_coming_loss
 from cli.session import home_of_node, load_config_in_force
 from cli.sharing import describe_sharing_vote, fetch_sharing_proposal, format_sharing_command, is_accepted
 from cli.summary import format_list
@@ -23,8 +25,8 @@ from node.hospital.access_log.ingest import SOURCES
 from node.hospital.access_log.source_checks import check_log_source_states
 from node.hospital.ehr.fhir.presets import EhrSearchPlan
 from node.hospital.ehr.fhir.type_checks import check_refused_types, format_types_with_sections
-from node.settings.config import Config
-from node.settings.home import Home
+from node.settings.config import Config, ConfigError
+from node.settings.home import Home, load_config
 
 
 def diagnose_purpose(session: Session) -> Iterator[DiagnosticFinding]:
@@ -34,6 +36,7 @@ def diagnose_purpose(session: Session) -> Iterator[DiagnosticFinding]:
     yield from _check_log_sources(config, session)
     try:
         yield from _check_backup(home, config, session)
+        yield from _check_accounts(home, session)
         hospitals = [each.name for each in current_members(session) if each.treats]
         if config.name in hospitals:
             yield from check_sharing(config, fetch_sharing_proposal(session))
@@ -53,6 +56,16 @@ def _check_log_sources(config: Config, session: Session) -> Iterator[DiagnosticF
             yield DiagnosticFinding("access log", "bad", str(error), "see the node's log, and docs/operating/repair.md")
         return
     yield from check_log_source_states(config, states, round(time.time() * 1000))
+
+
+def _check_accounts(home: Home, session: Session) -> Iterator[DiagnosticFinding]:
+    """Check the settings in the file, and not those in force: the operator must learn this before the restart."""
+    try:
+        settings = load_config(home, os.environ).gateway
+    except ConfigError:
+        return  # That is a finding already.
+    if settings.issuer and (loss := describe_coming_loss(session, settings)):
+        yield DiagnosticFinding("logins", "doubtful", loss, "caretrace login accounts")
 
 
 def _check_backup(home: Home, config: Config, session: Session) -> Iterator[DiagnosticFinding]:

@@ -33,11 +33,13 @@ from node.hospital.member.threads import in_thread
 from node.hospital.messages.wiring import MessagingComponents
 from node.hospital.people.emergency_links import LinkedChartFinder
 from node.hospital.people.key_backups import KeyBackupService
+from node.hospital.people.login_accounts import LoginAccountStore
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.patient_details import PatientDetails
 from node.hospital.people.patient_erasure import PatientErasureService
 from node.hospital.people.patient_search import PatientSearch
 from node.hospital.people.staff import StaffListService
+from node.hospital.people.staff_links import StaffLinkService
 from node.hospital.people.unclaimed import PatientRegistrar
 from node.hospital.records.ingest.classification import ClassificationReviewer
 from node.hospital.records.ingest.fact_store import DeduplicationFactStore
@@ -227,6 +229,8 @@ class NodeServices:
     guardian_filter: GuardianRecordFilter
     classification_reviewer: ClassificationReviewer
     staff_lists: StaffListService
+    staff_links: StaffLinkService
+    login_accounts: LoginAccountStore
     key_backups: KeyBackupService
     mailer: Mailer
     messaging: MessagingComponents

@@ -115,7 +115,10 @@ _SLOW = {name: {"timeout_s": 600.0} for name in ("cases", "unusual", "review", "
 @click.group(
     cls=CommandGroup,
     context_settings={"default_map": _SLOW},
-    elsewhere={"import": "cli.commands.officer.table_import:import_table"},
+    elsewhere={
+        "duplicates": "cli.commands.staff_links:list_duplicates",
+        "import": "cli.commands.officer.table_import:import_table",
+    },
 )
 def officer() -> None:
     """For privacy officers: cases, complaints, reviews, breaches. The node logs each query."""

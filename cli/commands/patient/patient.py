@@ -176,6 +176,7 @@ def _person_summary(session: Session, person: Person) -> Summary:
         "from": person.valid_from,
         "until": person.revoked or person.valid_until,
         "key": "none yet" if person.unclaimed else person.kept_by_member and "kept by the hospital",
+        "same person as": [*map(shown, person.former_dids or ())],
         "records at": person.custodians,
         "delegates": [shown(each.delegate) for each in person.delegates or ()],
         "recovery by": recovery and [*map(shown, recovery.parties)],

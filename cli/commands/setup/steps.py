@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shlex
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -17,11 +18,13 @@ from caretrace.keys.certificate_check import check_certificate
 from caretrace.keys.certificates import CertificateError, read_certificates, read_with_key
 from caretrace.keys.private_file import write_private
 from caretrace.keys.server_certificate import ServerCertificate
+from cli.account_changes import AccountScheme, describe_coming_loss
 from cli.commands.login import prompt_browser_login, read_client_secret
 from cli.commands.setup.wizard import NONE, Changes, SetupWizard
 from cli.commands.source import check_ehr_searches, ensure_ehr_client_keys
+from cli.founding.new_member import session_for_home
 from cli.passphrases import CliPassphraseSource
-from cli.prompts import ask_yes_or_no, print_status
+from cli.prompts import ask_yes_or_no, confirm, print_status, should_confirm
 from cli.settings_file import write_if_changed
 from node.settings.addresses import is_port_open
 from node.settings.config import CONVERTED_MESSAGES, OVER_TLS, GatewaySettings, parse_host_port, without_default_port
@@ -155,6 +158,7 @@ def configure_sso(setup: SetupWizard) -> str:
         uses_secret = bool(secret and old.id_token_secret) and changes["gateway", "issuer"] == old.issuer
     else:
         uses_secret = _try_login(setup, changes, secret)
+    _confirm_new_accounts(setup, old, setup.preview_config(changes).gateway)
     keep = partial(setup.gateway.store_file, content=f"{secret}\n".encode(), is_secret=True)
     if uses_secret:
         print_status(
@@ -168,6 +172,27 @@ def configure_sso(setup: SetupWizard) -> str:
         option = f" --client-secret {secret_file}" if secret else ""
         print_status(f"! No login was tried. Let a physician try one: caretrace login test{option}")
     return f"Staff log in at {setup.config.gateway.issuer}"
+
+
+def _confirm_new_accounts(setup: SetupWizard, old: GatewaySettings, new: GatewaySettings) -> None:
+    """Before everybody gets a new DID, say whose blocks that lifts. A terminal can stop here, and map the accounts."""
+    scheme = AccountScheme.of(new)
+    if not old.issuer or AccountScheme.of(old) == scheme:
+        return
+    try:
+        loss = describe_coming_loss(session_for_home(setup.home), new)
+    except CareTraceError as error:
+        loss = f"patients' blocks may miss the new accounts; the node cannot tell whose ({error.code})"
+    if not loss:
+        return
+    command = shlex.join(
+        ["caretrace", "login", "accounts", "--issuer", scheme.issuer, "--person-claim", scheme.person_claim]
+    )
+    print_status(f"! {loss[0].upper()}{loss[1:]}. See who: {command}")
+    if should_confirm(yes=setup.is_unattended) and not confirm("Change the login all the same?"):
+        raise usage_error(
+            "not confirmed; the login stays as it is", "map the accounts first: caretrace login map --help"
+        )
 
 
 def _token_options(setup: SetupWizard) -> Changes:

@@ -25,4 +25,6 @@
 | ``tombstone_exchange`` | replicates the tombstones to the other members |
 | ``key_backups``, ``devices`` | keep patients' wrapped keys, and name the devices that use them |
 | ``staff`` | keeps and exchanges the lists of practitioners' names |
+| ``staff_links``, ``staff_duplicates`` | link the DIDs of one practitioner, and find those that may need it |
+| ``login_accounts`` | stores the accounts of logins, and recognises a person's new one |
 """

@@ -4,8 +4,9 @@
 tokens of OAuth clients, and ``openid_client`` signs users in for the pages. ``schemas`` describes the token socket's
 requests, and ``socket_folder`` checks its folder.
 
-``users`` holds users' keys, signs with them, and writes the login journals. ``access``, ``consent`` and ``emergency``
-carry out their requests. ``staff_roles`` has the registration desk and the privacy officers. ``confirmations`` tells
+``users`` holds users' keys, signs with them, and writes the login journals. ``recognition`` links a person's accounts.
+``access``, ``consent`` and ``emergency`` carry out their requests.
+``staff_roles`` has the registration desk and the privacy officers. ``confirmations`` tells
 the ledger which records were received.
 
 ``batch_reads`` reads records in one step. ``search_candidates`` lists what a search must decrypt in one chart, and

@@ -109,7 +109,7 @@ class StaffRoleAuthoriser:
             person=person,
             name=login.name or login.subject,
             member=custodian.member,
-            did=encode_did((await self._people.identify_with_keys(login)).did) if reads else None,
+            did=encode_did((await self._people.identify_with_keys(login, awaits_link=False)).did) if reads else None,
             role=login.role or None,
             offices=staff_roles,
             may_open_emergency=login.role in EMERGENCY_ROLES,

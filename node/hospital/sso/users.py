@@ -46,6 +46,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.people.staff import StaffListError
 from node.hospital.services import NodeServices, RuntimeServices
 from node.hospital.sso.confirmations import ReadConfirmationBatcher
+from node.hospital.sso.recognition import LoginRecogniser
 from node.hospital.sso.schemas import SOON_S, USUAL_HINT, FailureKind, SsoRequestError
 from node.hospital.sso.tokens import ScopeError, VerifiedUserLogin
 from node.hospital.vault.errors import BlobNotFoundError, VaultError
@@ -168,6 +169,14 @@ class StaffKeyStore:
                     return self._decrypt(name, kept).signing
         return None
 
+    def all(self) -> Iterator[StaffSecretKeys]:
+        """Yield everybody's keys. Damaged files are logged, and left out."""
+        for name in filter(_FILE.match, self._folder.names()):
+            try:
+                yield self._decrypt(name, self._read(name))
+            except StaffKeyError as error:
+                log.error("a person cannot log in: %s", error)
+
     def _decrypt(self, name: str, kept: _EncryptedStaffKeys) -> StaffSecretKeys:
         try:
             return _STAFF_KEY.decode(open_at_rest(self._secrets, kept.sealed, _subject(name)))
@@ -188,6 +197,13 @@ class StaffKeyStore:
             return _KEPT.decode(self._folder.read(name, 0, _FILE_BYTES_MAX))
         except DecodeError as error:
             raise StaffKeyError("login.key_damaged", f"{self._folder.path / name}: {error}") from None
+
+
+def load_staff_keys(folder: Path, encryption_secrets: Sequence[bytes]) -> list[StaffSecretKeys]:
+    """Return the keys of everybody who has logged in at this node."""
+    if not folder.is_dir():
+        return []
+    return list(StaffKeyStore(PrivateFolder.open_read_only(folder), b"", encryption_secrets, lambda _: None).all())
 
 
 def staff_key_file_name(issuer: str, subject: str) -> str:
@@ -389,6 +405,7 @@ class UserEnrolmentService:
         self._services = services
         self._keys = keys
         self._sender = sender
+        self._recogniser = LoginRecogniser(services)
         self._enrolling: dict[tuple[str, str], trio.Lock] = {}
         self._opened: dict[tuple[str, str], StaffSecretKeys] = {}
         self._opened_since_s = 0
@@ -427,10 +444,17 @@ class UserEnrolmentService:
         person = None if did is None else self._enrolled(login, did)
         if did is None or person is None:
             return await self.identify_with_keys(login)
+        if not self._recogniser.is_checked(login, did):
+            async with self._alone(login):
+                await self._recogniser.check(login, did)
+        await self._recogniser.wait(did)
         return LoggedInPerson(login, did, person)
 
-    async def identify_with_keys(self, login: VerifiedUserLogin) -> UserWithKeys:
+    async def identify_with_keys(self, login: VerifiedUserLogin, *, awaits_link: bool = True) -> UserWithKeys:
         """Return a person's entry and keys. On their first login, enrol them.
+
+        A new account of a known person is linked to their earlier DIDs. Requests that lead to an emergency, and read
+        nothing, pass ``awaits_link=False``.
 
         Raises:
             ScopeError: the provider states no role for them, or none in the settings.
@@ -440,10 +464,15 @@ class UserEnrolmentService:
         async with self._alone(login):
             keys = await self._open(login)
             person = self._enrolled(login, keys.did)
+            if PEOPLE.get(self._services.ledger.state, keys.did) is None:
+                await self._recogniser.before_first_enrolment(login, keys.did)
             if person is None:
                 await self._enrol(keys, login.role)
                 person = self._enrolled(login, keys.did)
+            await self._recogniser.check(login, keys.did)
             await self._list_name(login.name, keys.did)
+        if awaits_link:
+            await self._recogniser.wait(keys.did)
         assert person is not None, "an enrolled person is in the state"
         return UserWithKeys(login, keys.did, person, keys)
 

@@ -194,7 +194,7 @@ def list_practitioners(
     state: StateReader, member: str, time_s: int, limit: int = LIST_LENGTH_MAX, before: bytes | None = None
 ) -> list[Person]:
     """List a member's practitioners, the newest first, or those enrolled before ``before``."""
-    listed = (show_person(state, did, time_s) for did, _ in _enrolled(state, member, limit, before))
+    listed = (show_person(state, did, time_s) for did, _ in enrolled_practitioners(state, member, limit, before))
     return [shown for shown in listed if shown is not None]
 
 
@@ -205,13 +205,15 @@ def count_expiring_enrolments(state: StateReader, member: str, time_s: int, with
     """
     return sum(
         each.revoked_ms is None and time_s <= each.valid_until_s < time_s + within_s and not KEPT_KEYS.get(state, did)
-        for did, each in _enrolled(state, member, sys.maxsize)
+        for did, each in enrolled_practitioners(state, member, sys.maxsize)
     )
 
 
-def _enrolled(
+def enrolled_practitioners(
     state: StateReader, member: str, limit: int, before: bytes | None = None
 ) -> Iterator[tuple[bytes, Practitioner]]:
+    """Yield a member's practitioners, also the revoked ones, the newest first."""
+
     def load(did: bytes) -> Practitioner | None:
         person = PEOPLE.get(state, did)
         assert not isinstance(person, Patient), "the chain holds practitioners only"

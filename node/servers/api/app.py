@@ -101,6 +101,7 @@ from node.servers.api.routes import (
     routes_of,
 )
 from node.servers.api.server import RequestLimitMiddleware
+from node.servers.api.staff_links import StaffLinkRoutes
 from node.servers.api.study import StudyRoutes
 from node.servers.api.trail import AuditTrailRoutes
 from node.servers.api.treatment import TreatmentRoutes
@@ -157,6 +158,7 @@ ROUTE_GROUPS = (
     AuditTrailRoutes,
     *(AccessLogEntryRoutes, AccessLogIngestRoutes, AccessHistoryRoutes),
     LoginProofRoutes,
+    StaffLinkRoutes,
     PrivacyOfficerRoutes,
     *(PatientMessageRoutes, OfficerMessageRoutes),
     *_OF_GOODS,

@@ -300,7 +300,7 @@ class TokenSocketRoutes:
     @route(f"POST {ENROLMENT}", reveals=DisclosureLevel.STAFF, staff=SmartScopes())
     async def enrolment(self, request: Request) -> Enrolment:
         """Enrol the person who is logged in, if necessary."""
-        who = await self._logins.people.identify_with_keys(_person(request))
+        who = await self._logins.people.identify_with_keys(_person(request), awaits_link=False)
         return Enrolment(did=encode_did(who.did), role=who.person.role, until_s=who.person.valid_until_s)
 
     @route(f"POST {STAFF}", reveals=DisclosureLevel.STAFF, tokens=True)
@@ -386,13 +386,15 @@ class TokenSocketRoutes:
     async def emergencies(self, request: Request) -> Emergency:
         """Open an emergency. It needs a login of the last five minutes. If one is already open, return that."""
         body = decode_json(await request.body(), EmergencyRequest)
-        return await self._logins.emergencies.open(await self._reader(request), body)
+        who = await self._logins.people.identify_with_keys(_person(request), awaits_link=False)
+        return await self._logins.emergencies.open(who, body)
 
     @route(f"POST {VOUCHES}", reveals=DisclosureLevel.TRAIL, staff=_READER, body=JSON.of(VouchRequest), status=201)
     async def vouches(self, request: Request) -> Agreement:
         """Agree to the emergency of a clinician at another hospital. It needs a login of the last five minutes."""
         body = decode_json(await request.body(), VouchRequest)
-        return await self._logins.emergencies.vouch(await self._reader(request), body)
+        who = await self._logins.people.identify_with_keys(_person(request), awaits_link=False)
+        return await self._logins.emergencies.vouch(who, body)
 
     async def _reader(self, request: Request) -> UserWithKeys:
         return await self._logins.people.identify_with_keys(_person(request))

@@ -108,6 +108,7 @@ export class Names {
       try {
         const found = await get(this.me, `/v1/people/${did}`, { choosing: true });
         const enrolment = { role: found.role ?? null, member: found.member, presentMember: found.present_member, status: found.status };
+        enrolment.formerDids = found.former_dids ?? [];
         this.#enrolments.set(did, enrolment);
         this.#people.set(did, { name: found.name ?? this.#people.get(did)?.name ?? null, ...enrolment });
       } catch (error) {
@@ -117,10 +118,16 @@ export class Names {
     }));
   }
 
+  /** Somebody's DID, and the others whose denials bind them, as `lookAgain` has found. */
+  withFormerDids(did) {
+    return [did, ...this.enrolmentOf(did).formerDids ?? []];
+  }
+
   /** Whether a provision is about somebody: by name, team, hospital or role there, or because it names nobody. */
-  isMeant(did, { practitioners, members, roles, care_teams: teams, studies }) {
+  isMeant(did, provision, dids = provision.effect === 'deny' ? this.withFormerDids(did) : [did]) {
+    const { practitioners, members, roles, care_teams: teams, studies } = provision;
     const { member, role } = this.enrolmentOf(did);
-    return practitioners.includes(did) || teams.some((team) => this.#teams.get(team)?.includes(did))
+    return dids.some((each) => practitioners.includes(each) || teams.some((team) => this.#teams.get(team)?.includes(each)))
       || members.includes(member) || roles.includes(`${member}/${role}`)
       || !(practitioners.length + teams.length + members.length + roles.length + studies.length);
   }
@@ -145,7 +152,7 @@ export class Names {
   /** What let or lets somebody read, the newest first. */
   allowing(did, consents) {
     const isExcluded = this.excluding(did, consents).length > 0;
-    const permits = (provision) => isToRead(provision) && this.isMeant(did, provision) && (provision.effect === 'deny'
+    const permits = (provision) => isToRead(provision) && this.isMeant(did, provision, [did]) && (provision.effect === 'deny'
       ? provision.provisions.some(permits) : !this.isLeftOut(did, provision));
     return consents.filter((each) => each.kind === 'consent' && permits(each.provision) && !(isExcluded && isStanding(each)));
   }

@@ -87,6 +87,7 @@ export default {
   'nav.log': 'Protokoll',
   'page.breach': 'Datenschutzverletzung',
   'page.reviews': 'Signierte Prüfungen',
+  'page.duplicates': 'Doppelt erfasstes Personal',
   'page.deliveries': 'Protokollquellen',
   'signedFor.identity.register_patient': 'Für {who}: die Registrierung einer Person.',
   'signedFor.identity.appoint_guardian': 'Für {who}: den Zugang eines Elternteils zur Akte eines Kindes.',

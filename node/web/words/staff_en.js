@@ -87,6 +87,7 @@ export default {
   'nav.log': 'Access log',
   'page.breach': 'Data breach',
   'page.reviews': 'Signed reviews',
+  'page.duplicates': 'Staff listed twice',
   'page.deliveries': 'Log feeds',
   'signedFor.identity.register_patient': 'For {who}: the registration of a patient.',
   'signedFor.identity.appoint_guardian': 'For {who}: a parent’s access to a child’s chart.',

@@ -277,3 +277,16 @@ test('a row names the delegate who has shared, blocked or hidden', async () => {
 
   assert.deepEqual([await named('did:key:daughter'), await named(null), await named(PIA)], [rules.length, undefined, undefined]);
 });
+
+test('a block of a former DID shows on the linked one and keeps its own row, and a consent does not follow', async () => {
+  const OLD = 'did:key:old';
+  const ben = { former_dids: [OLD] };
+  const byPath = { [`/v1/people/${OLD}?choosing=true`]: { name: 'Dr Ben (old)', role: 'physician', member: 'south', status: 'revoked' } };
+  const rules = [toBen(), exclusion({ practitioners: [OLD] })];
+  const blocksOn = async (more) => (await page('allowed', BEN, rules, { byPath, ...more })).all('.exclusion').length;
+
+  assert.deepEqual([await blocksOn({}), await blocksOn({ ben })], [0, 1]);
+  assert.match((await page('allowed', '', rules, { ben, byPath })).wording, /Dr Ben \(old\)/);
+  const withOldConsent = await page('allowed', BEN, [consent({ practitioners: [OLD] })], { ben, byPath });
+  assert.doesNotMatch(withOldConsent.wording, /can still/);
+});

@@ -72,7 +72,7 @@ export class AccessList {
     names.learn(list.emergencies);
     const chartsWithTeams = new Set(rules.filter(({ provision }) => teamsOf(provision).length).map(({ charts }) => charts[0]));
     if (offers('care-team')) await Promise.all([...chartsWithTeams].map((chart) => names.teams(chart)));
-    await names.lookAgain(list.#grantees());
+    await names.lookAgain([...list.#grantees(), ...list.emergencies.map(({ practitioner }) => practitioner)]);
     await names.look([...rules.flatMap((rule) => [...peopleOf(rule.provision), ...rule.paused_for ?? []]), ...list.readingDelegates]);
     await names.lookStudies(list.recipients.filter((recipient) => kindOf(recipient) === 'study'));
     return list;
@@ -193,7 +193,7 @@ export class AccessList {
       entry,
       hospitals: entry ? [this.member, ...added] : added,
       isGuardian: !entry || entry.attested_by?.length > 0,
-      exclusions: this.exclusions.filter(({ provision }) => provision.practitioners.includes(did)),
+      exclusions: this.exclusions.filter((exclusion) => this.#namesPerson(exclusion, did)),
     };
   }
 
@@ -202,7 +202,15 @@ export class AccessList {
    * @param {string} did
    */
   #readsAsDelegate(did) {
-    return this.readingDelegates.includes(did) && !this.blocksOf(did).some(({ provision }) => provision.practitioners.includes(did));
+    return this.readingDelegates.includes(did) && !this.blocksOf(did).some((exclusion) => this.#namesPerson(exclusion, did));
+  }
+
+  /**
+   * @param {Rule} exclusion
+   * @param {string} did
+   */
+  #namesPerson({ provision }, did) {
+    return this.#names.withFormerDids(did).some((/** @type {string} */ each) => provision.practitioners.includes(each));
   }
 
   /**

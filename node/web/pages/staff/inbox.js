@@ -8,6 +8,7 @@ import { doing, icon, say } from '../view.js';
 import { showCase } from './case.js';
 import { named, otherZone, patientCell, whoOf, whomOf, why } from './case_words.js';
 import { lacksOf } from './coverage.js';
+import { loadDuplicates } from './duplicates.js';
 import { askNode, field, gapLines, scopeWords } from './officer.js';
 import { addressOf } from './request.js';
 import { table, when } from './table.js';
@@ -27,8 +28,8 @@ export async function show(here) {
   const [, listId, name] = here.argument.match(/^([0-9a-f]{12,})?-?(c[0-9a-f]{9})?$/) ?? [];
   if (name) return showCase(here, listId, name);
   const days = DAYS.includes(here.argument) ? here.argument : '';
-  const [emergencies, asked, complaints, found] = await Promise.all([
-    emergenciesOf(here), askNode(here, 'requests'), askNode(here, 'complaints'),
+  const [duplicates, emergencies, asked, complaints, found] = await Promise.all([
+    loadDuplicates(here), emergenciesOf(here), askNode(here, 'requests'), askNode(here, 'complaints'),
     askNode(here, 'cases', { list_id: listId, from_ms: days ? daysAgo(Number(days)) : null, limit: CASES_SHOWN, looks: 1 }),
   ]);
   /** @type {Case[]} */
@@ -38,9 +39,9 @@ export async function show(here) {
   // The law and the ledger set the first deadlines. Cases follow by their weight.
   const tasks = [...emergencies, ...asked.requests.map(requestTask),
     ...complaints.complaints.map((/** @type {any} */ each) => complaintTask(here, found.list_id, each))]
-    .sort((a, b) => a.due.localeCompare(b.due)).concat(caseTasks(open));
+    .sort((a, b) => a.due.localeCompare(b.due)).concat(duplicateTasks(duplicates), caseTasks(open));
   const counts = { emergencies: emergencies.length, requests: asked.total, complaints: complaints.total, cases: found.open };
-  const shown = tasks.length;
+  const shown = tasks.filter(({ kind }) => kind !== 'duplicates').length;
   const waiting = Object.values(counts).reduce((sum, count) => sum + count, 0);
   return html`<div class="officer stack">
     <div class="row spread"><h1>${words('page.inbox')}</h1>${periods(found.scope.is_pending ? '' : days || null)}</div>
@@ -50,6 +51,7 @@ export async function show(here) {
     ${shown < waiting ? html`<p class="soft">${words('officer.cut', { shown: number(shown), total: number(waiting) })}</p>` : omitted}
     <div>
       ${checked(found)}
+      ${duplicates.linked.length ? html`<p class="no-print"><a href="#duplicates">${words('duplicates.linked', { count: number(duplicates.linked.length) })}</a></p>` : omitted}
       ${judged.length ? html`<details><summary>${words('inbox.judged', { count: number(judged.length) })}</summary>
         ${taskTable('judged', caseTasks(judged))}</details>` : omitted}
     </div>
@@ -104,6 +106,17 @@ async function emergenciesOf({ me, names }) {
     kind: 'emergency', href: `#judge/${each.case}`, due: each.review_by, why: words('inbox.withoutConsent'),
     who: named(names.person(each.practitioner).name, names.person(each.practitioner).about), whom: names.patient(each.patient),
   }));
+}
+
+/**
+ * One task for all pairs, because a hospital may have hundreds after a change of its login provider.
+ * @param {import('./duplicates.js').Duplicates} duplicates
+ * @returns {Task[]}
+ */
+function duplicateTasks({ pairs }) {
+  if (!pairs.length) return [];
+  const who = pairs.length === 1 ? pairs[0].newer.name : words('duplicates.pairs', { count: number(pairs.length) });
+  return [{ kind: 'duplicates', href: '#duplicates', due: '', who, whom: '', why: words('duplicates.task') }];
 }
 
 /**

@@ -128,7 +128,7 @@ async def revoke(s: Scene) -> None:
     s.person.consent = ""
 
 
-async def _exclude(s: Scene, options: str, **scope: object) -> None:
+async def exclude(s: Scene, options: str, **scope: object) -> None:
     always = s.maybe("also in emergencies")
     made = await s.choose(f"consent exclude --patient {s.key.did} {options} {'--emergency' * always}")
     s.person.exclusions.append(Exclusion(made["exclusion"], always, **scope))
@@ -137,7 +137,7 @@ async def _exclude(s: Scene, options: str, **scope: object) -> None:
 @event(when=lambda s: s.key, weight=3)
 async def keep_private(s: Scene) -> None:
     """{s.person} keeps HIV private"""
-    await _exclude(s, "--sensitivity HIV", label="HIV")
+    await exclude(s, "--sensitivity HIV", label="HIV")
 
 
 @event(when=lambda s: len(s.person.numbers) > 2 and not (s.key or s.person.is_child), weight=12)
@@ -150,13 +150,13 @@ async def get_key_to_keep_private(s: Scene) -> None:
 @event(when=lambda s: s.record and s.at == s.person.home, weight=3)
 async def exclude_record(s: Scene) -> None:
     """{s.person} excludes {s.record}"""
-    await _exclude(s, f"--record {s.record.record}", record=s.record)
+    await exclude(s, f"--record {s.record.record}", record=s.record)
 
 
 @event(when=lambda s: s.key, weight=2)
 async def exclude_hospital(s: Scene) -> None:
     """{s.person} excludes everybody at east"""
-    await _exclude(s, "--to east", askers=(Asker.PHYSICIAN, Asker.RESCUER))
+    await exclude(s, "--to east", askers=(Asker.PHYSICIAN, Asker.RESCUER))
 
 
 @event(when=lambda s: s.person.exclusions, weight=2)

@@ -21,6 +21,7 @@ from node.hospital.records.release.chart_holds import ChartHolds
 from node.hospital.records.release.policy_factory import ReleasePolicyFactory
 from node.hospital.records.release.release_policy import RecordReleasePolicy
 from node.ledger.contracts.entries import AccessEntry
+from node.ledger.contracts.policy import PolicyRequest
 from node.ledger.contracts.signers import is_unclaimed_patient
 from node.servers.gateway import incomplete
 
@@ -56,6 +57,12 @@ def unmerged(patch: pytest.MonkeyPatch) -> None:
 
     patch.setattr(PatientMergeReconciler, "identify", identify)
     patch.setattr(PatientMergeReconciler, "separate", _answering(False))
+
+
+@_bug
+def unlinked(patch: pytest.MonkeyPatch) -> None:
+    """The ledger stores a practitioner's former DIDs, but their denials do not follow."""
+    patch.setattr(PolicyRequest, "under_all_dids", lambda request: request)
 
 
 @_bug

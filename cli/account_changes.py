@@ -1,0 +1,114 @@
+"""Tells what a change of ``issuer`` or ``person_claim`` does to the people who have logged in.
+
+After such a change, everybody's account is new, and gets a new DID. Patients' blocks follow only if the node recognises
+the person (``node.hospital.people.login_accounts``). So ``setup login``, ``login test`` and ``doctor`` warn beforehand.
+"""
+
+from collections.abc import Sequence
+from typing import Literal, NamedTuple
+
+from caretrace.answers.staff_links import LoginAccount
+from caretrace.client.errors import CareTraceError
+from caretrace.client.lookup import call_operation
+from caretrace.client.session import Session
+from caretrace.operations.operation import NoQuestion
+from caretrace.operations.staff_links import LOGIN_ACCOUNTS
+from caretrace.protocol.people import FORMER_DIDS_SINCE
+from cli.session import home_of_node, load_config_in_force
+from cli.summary import format_count
+from node.settings.config import GatewaySettings
+
+Outlook = Literal["unchanged", "linked", "mapped", "by fhirUser", "not recognised"]
+
+
+class AccountScheme(NamedTuple):
+    """The two settings that decide which account a login is."""
+
+    issuer: str
+    person_claim: str
+
+    @classmethod
+    def of(cls, settings: GatewaySettings) -> "AccountScheme":
+        """Return the scheme of some settings, with the preset's claim as the default."""
+        # Imported late: it loads the library that reads tokens.
+        from node.hospital.sso.presets import user_token_rules
+
+        return cls(settings.issuer, user_token_rules(settings).person_claim)
+
+    def subject_of(self, value: str) -> str:
+        """Return the subject of an account whose claim has this value."""
+        return value if self.person_claim == "sub" else f"{self.person_claim}={value}"
+
+
+class KnownAccounts:
+    """The accounts that have logged in at a node. ``can_link`` is false before protocol version 8."""
+
+    def __init__(self, session: Session) -> None:
+        """Ask the node."""
+        from node.hospital.sso.presets import PRESETS
+
+        found, _ = call_operation(session, LOGIN_ACCOUNTS, NoQuestion())
+        self.accounts = found.accounts
+        self.can_link = found.can_link
+        in_force = AccountScheme.of(load_config_in_force(home_of_node(session)).gateway)
+        self._claims = {in_force.person_claim, *(each.person_claim for each in PRESETS.values())} - {"sub"}
+
+    def value_of(self, subject: str, scheme: AccountScheme) -> tuple[str, str]:
+        """Return the claim of a subject, and its value. A ``sub`` may contain ``=``, so only known claims count."""
+        claim, is_split, value = subject.partition("=")
+        return (claim, value) if is_split and claim in {*self._claims, scheme.person_claim} else ("sub", subject)
+
+    def outlooks(self, scheme: AccountScheme) -> list[tuple[LoginAccount, Outlook]]:
+        """Return each account, and whether the node recognises its person when they log in under a scheme."""
+        current = {each.practitioner.did for each in self.accounts if self._fits(each.issuer, each.subject, scheme)}
+
+        def outlook(account: LoginAccount) -> Outlook:
+            if account.practitioner.did in current:
+                return "unchanged"
+            if not current.isdisjoint(account.former_dids):
+                return "linked"
+            new = account.mapped_to
+            if new and (new.issuer == scheme.issuer if new.fhir_user else self._fits(new.issuer, new.subject, scheme)):
+                return "mapped"
+            return (
+                "by fhirUser"
+                if account.issuer == scheme.issuer and account.practitioner.fhir_user
+                else "not recognised"
+            )
+
+        return [(each, outlook(each)) for each in self.accounts]
+
+    def _fits(self, issuer: str, subject: str, scheme: AccountScheme) -> bool:
+        return (issuer, self.value_of(subject, scheme)[0]) == scheme
+
+    def format_loss(self, outlooks: Sequence[Outlook]) -> str:
+        """Say whose blocks would be lost; empty if nobody's."""
+        changed = sum(each not in ("unchanged", "linked") for each in outlooks)
+        if changed and not self.can_link:
+            return (
+                f"{format_count(changed, 'account')} will get a new DID. Patients' blocks cannot follow before "
+                f"protocol version {FORMER_DIDS_SINCE}, so let the members vote for that first"
+            )
+        if lost := outlooks.count("not recognised"):
+            return f"{format_count(lost, 'account')} will get a new DID, which patients' blocks miss unless you map it"
+        return ""
+
+
+def describe_coming_loss(session: Session, settings: GatewaySettings) -> str:
+    """Say whose blocks these settings would lift; empty if nobody's, or if staff already log in under them.
+
+    Later, the privacy officer's list has those who were missed. People who have left would keep a warning on for ever.
+
+    Raises:
+        CareTraceError: the node does not answer.
+    """
+    try:
+        known = KnownAccounts(session)
+    except CareTraceError as error:
+        if error.code == "http.no_such_path":  # The node still runs an earlier release.
+            return ""
+        raise
+    scheme = AccountScheme.of(settings)
+    outlooks = [outlook for _, outlook in known.outlooks(scheme)]
+    loss = "" if "unchanged" in outlooks else known.format_loss(outlooks)
+    return loss and f"with the issuer {scheme.issuer} and the person_claim {scheme.person_claim}, {loss}"

@@ -1,0 +1,228 @@
+"""The commands that say which DIDs are one practitioner's, and the question about a known name at an enrolment."""
+
+import shlex
+from collections.abc import Mapping, Sequence
+
+import click
+
+from caretrace.answers.staff_links import LinkedPerson, StaffDid
+from caretrace.client.errors import CareTraceError, usage_error
+from caretrace.client.lookup import call_operation, fetch_person
+from caretrace.client.sending import require_protocol
+from caretrace.client.session import Session
+from caretrace.operations.operation import NoQuestion
+from caretrace.operations.staff_links import DUPLICATES, LINK, SEPARATE, StaffLink, StaffSeparation
+from caretrace.protocol.people import FORMER_DIDS_SINCE
+from cli.command import CliCommand, CommandResult
+from cli.layout import format_table, printable
+from cli.options import current_os_user_name, with_read_only_session
+from cli.practitioner_names import fetch_staff_names, find_practitioner
+from cli.prompts import ask_yes_or_no
+from cli.summary import StatusMark, format_count
+from node.hospital.people.staff_duplicates import comparable_name
+
+_REASONS = {"mapped": "mapped account", "fhir-user": "same fhirUser", "name": "same name"}
+_by = click.option("--by", metavar="NAME", default="", help="Your name, for the officers' log.  [your login name]")
+
+
+@click.command("link", cls=CliCommand, example="caretrace practitioner link ben-2 ben --node south")
+@click.argument("who", metavar="PRACTITIONER")
+@click.argument("others", metavar="OTHER...", nargs=-1, required=True)
+@_by
+@with_read_only_session
+def link_dids(session: Session, who: str, others: tuple[str, ...], by: str) -> CommandResult:
+    """Say that several keys or logins are one person's. It needs protocol version 8.
+
+    Patients' blocks of each then apply to the others, and so does an unjustified emergency. Consents do not follow.
+    Earlier links stay. For somebody's key at another hospital, give its DID.
+
+    To undo it: caretrace practitioner unlink.
+    """
+    require_protocol(session, FORMER_DIDS_SINCE)
+    dids = [find_practitioner(session, each) for each in (who, *others)]
+    person, fields = call_operation(session, LINK, StaffLink(dids, by or current_os_user_name()))
+    table = _format_person(session, person)
+    sentence = f"These {len(person.dids)} DIDs are one person. Patients' blocks follow them, and consents do not."
+    result = CommandResult(fields, table).with_sentence(sentence, body=table)
+    return result.with_warnings(_other_hospital_warnings(session, person))
+
+
+@click.command(
+    "unlink",
+    cls=CliCommand,
+    example="caretrace practitioner unlink carl --node south\n"
+    "caretrace practitioner unlink ben-osei --from ben --node south",
+)
+@click.argument("who", metavar="PRACTITIONER...", nargs=-1, required=True)
+@click.option("--from", "others", metavar="OTHER", multiple=True, help="The other person.  [all who are linked]")
+@_by
+@with_read_only_session
+def unlink_dids(session: Session, who: tuple[str, ...], others: tuple[str, ...], by: str) -> CommandResult:
+    """Correct a wrong link, or say that two practitioners with one name are different people.
+
+    The other person's blocks no longer apply, and no login links them again. If you name several DIDs, these stay
+    linked to each other.
+    """
+    dids = [find_practitioner(session, each) for each in who]
+    if not others and not any({*(fetch_person(session, did).former_dids or ())}.difference(dids) for did in dids):
+        raise usage_error(f"{who[0]} is linked to nobody else", "to settle a shared name, add --from OTHER")
+    separation = StaffSeparation(
+        dids, [find_practitioner(session, each) for each in others], by or current_os_user_name()
+    )
+    person, fields = call_operation(session, SEPARATE, separation)
+    table = _format_person(session, person)
+    sentence = f"Saved as different people. The other person's blocks do not apply to {who[0]}."
+    return CommandResult(fields, table).with_sentence(sentence, body=table)
+
+
+@click.command("duplicates", cls=CliCommand, example="caretrace officer duplicates --node south")
+@click.option("--linked", "lists_linked", is_flag=True, help="List the people whose DIDs are linked instead.")
+@with_read_only_session
+def list_duplicates(session: Session, lists_linked: bool) -> CommandResult:
+    """List staff who may appear twice, so that patients' blocks may miss one of their keys or logins.
+
+    It compares the names and the fhirUser of logins among this hospital's staff. Settle each pair with
+    caretrace practitioner link, or with caretrace practitioner unlink --from.
+    """
+    found, fields = call_operation(session, DUPLICATES, NoQuestion())
+    if lists_linked:
+        text = "\n\n".join(_format_person(session, each) for each in found.linked) or "no DIDs are linked"
+        return CommandResult(fields, text).listing(
+            found.linked, f"Found {format_count(len(found.linked), 'person', 'people')} with linked DIDs."
+        )
+    rows = [
+        [
+            " / ".join(dict.fromkeys(filter(None, (each.newer.name, each.older.name)))),
+            _format_did(session, each.newer),
+            _format_did(session, each.older),
+            ", ".join(_REASONS[reason] for reason in each.reasons),
+        ]
+        for each in found.pairs
+    ]
+    notes = []
+    if found.pairs and found.can_link:
+        notes.append("one person: caretrace practitioner link NEWER OLDER")
+    elif found.pairs:
+        notes.append(f"linking needs protocol version {FORMER_DIDS_SINCE}; until then, patients must block each DID")
+    if found.pairs:
+        notes.append("different people: caretrace practitioner unlink NEWER --from OLDER")
+    if found.unnamed:
+        notes.append(f"not compared: {format_count(found.unnamed, 'DID')} without a name; see caretrace staff name")
+    text = format_table(["NAME", "NEWER", "OLDER", "WHY"], rows, "no name or fhirUser appears twice")
+    return CommandResult(fields, text, "\n".join(notes)).listing(
+        rows, f"{format_count(len(rows), 'pair')} of DIDs may be one person.", StatusMark.WARNING
+    )
+
+
+def _format_did(session: Session, each: StaffDid) -> str:
+    kind = "login" if each.is_login else "key"
+    return f"{session.wallet.shown(each.did)} ({kind if each.status == 'valid' else each.status})"
+
+
+def _format_person(session: Session, person: LinkedPerson) -> str:
+    rows = [
+        [session.wallet.shown(each.did), each.member, "login" if each.is_login else "key", each.status, each.name]
+        for each in person.dids
+    ]
+    return format_table(["PRACTITIONER", "HOSPITAL", "KIND", "STATUS", "NAME"], rows, "nobody")
+
+
+def _other_hospital_warnings(session: Session, person: LinkedPerson) -> list[str]:
+    """Warn of a DID that is still in use at another hospital, and lacks a link: only that hospital can add it."""
+    own = {each.did for each in person.dids if each.member == session.status.member}
+    return [
+        f"{session.wallet.shown(each.did)} still reads at {each.member}. Ask {each.member} to link them too."
+        for each in person.dids
+        if each.did not in own
+        and each.status == "valid"
+        and not own.issubset(fetch_person(session, each.did).former_dids or ())
+    ]
+
+
+# --- A known name at an enrolment -------------------------------------------------------------------------------------
+
+
+def find_known_practitioner(session: Session, typed: str) -> str:
+    """Return the DID of an enrolled or revoked practitioner, so that a typing error is found before an enrolment.
+
+    Raises:
+        CareTraceError: there is no such practitioner.
+    """
+    person = fetch_person(session, find_practitioner(session, typed))
+    if person.kind != "practitioner":
+        raise usage_error(f"{typed} is no practitioner", "caretrace practitioner list")
+    return person.did
+
+
+def ask_about_namesakes(session: Session, name: str) -> dict[str, bool]:
+    """Ask, for each of the member's practitioners with this name, whether it is the same person; return that by DID.
+
+    Before protocol version 8, no answer could be carried out, so nothing is asked.
+    """
+    answers: dict[str, bool] = {}
+    if session.status.protocol.version < FORMER_DIDS_SINCE:
+        return answers
+    for did in _namesakes(session, name):
+        if did not in answers:
+            other = fetch_person(session, did)
+            about = f"{session.wallet.shown(did)}, {other.role}, {other.status}"
+            question = f"{name} is known here: {about}. Is this the same person?"
+            answers |= dict.fromkeys([did, *(other.former_dids or ())], ask_yes_or_no(printable(question), "--same-as"))
+    return answers
+
+
+def with_links_of_new_did(
+    session: Session, enrolled: CommandResult, did: str, is_same: Mapping[str, bool]
+) -> CommandResult:
+    """Tell the node who a new DID is, and is not. Add that to the result of its enrolment.
+
+    Raises:
+        CareTraceError: the enrolment stays, but the link is missing.
+    """
+    same = [other for other in is_same if is_same[other] and other != did]
+    different = [other for other in is_same if not is_same[other]]
+    if same:
+        try:
+            person, _ = call_operation(session, LINK, StaffLink([did, *same], current_os_user_name()))
+        except CareTraceError as error:
+            error.hint = (
+                f"they are enrolled, but patients' blocks do not apply yet: {_link_command(session, [did, *same])}"
+            )
+            raise
+        former = [each.did for each in person.dids if each.did != did]
+        enrolled = enrolled.with_fields(former_dids=former)
+        session.feedback.note(f"patients' blocks of {', '.join(map(session.wallet.shown, former))} apply to them too")
+        enrolled = enrolled.with_warnings(_other_hospital_warnings(session, person))
+    if different:
+        call_operation(session, SEPARATE, StaffSeparation([did], different, current_os_user_name()))
+    return enrolled
+
+
+def format_namesake_warnings(session: Session, did: str, name: str) -> list[str]:
+    """Warn if the member has another DID under a practitioner's name: that may be the same person, with a lost key."""
+    others = [other for other in _namesakes(session, name) if other != did]
+    if others and session.status.protocol.version >= FORMER_DIDS_SINCE:
+        person = {did, *(fetch_person(session, did).former_dids or ())}
+        pairs = [
+            {each.newer.did, each.older.did} for each in call_operation(session, DUPLICATES, NoQuestion())[0].pairs
+        ]
+        return [
+            f"{name} is also the name of {session.wallet.shown(other)}. If that is the same person, patients' blocks "
+            f"miss the new key until you link them: {_link_command(session, [did, other])}"
+            for other in others
+            if other not in person and any(other in pair and pair & person for pair in pairs)
+        ]
+    return [
+        f"{name} is also the name of {session.wallet.shown(other)}. If that is the same person, patients who have "
+        "blocked them are not protected from the new key, and must block it again. Tell your privacy officer."
+        for other in others
+    ]
+
+
+def _namesakes(session: Session, name: str) -> list[str]:
+    wanted = comparable_name(name)
+    return sorted(did for did, other in fetch_staff_names(session).items() if comparable_name(other) == wanted)
+
+
+def _link_command(session: Session, dids: Sequence[str]) -> str:
+    return shlex.join(["caretrace", "practitioner", "link", *map(session.wallet.shown, dids)])
