@@ -49,7 +49,7 @@ async def replace_lost_key(s: Scene) -> None:
     role, at = STAFF[name]
     await town.do(f"practitioner revoke {name}", at)
     # The ways out sign with ``name``. So the new key takes the old one's place in the wallet.
-    lost = f"{name}-lost{len(town.dids)}"
+    lost = f"{name}{len(town.dids)}"
     wallet = town.folder / "wallet"
     (wallet / f"{name}.key").rename(wallet / f"{lost}.key")
     town.dids[lost] = town.dids.pop(name)
