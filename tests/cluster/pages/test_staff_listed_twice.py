@@ -1,7 +1,5 @@
 """The privacy officer settles staff who appear twice, in a browser."""
 
-from pathlib import Path
-
 import pytest
 
 from tests.support.fixtures.staff_pages_fixtures import staff_pages
@@ -28,7 +26,6 @@ def test_one_press_links_a_pair_or_settles_a_namesake_and_another_undoes_the_lin
         with staff_pages(network, "south") as browser:
             browser.press("[data-task=duplicates] a", "Staff listed twice")
             browser.see("#pairs", "revoked")
-            browser.picture(Path("/tmp/former_1.png"))
             browser.press(f'[data-newer="{dids["eric-2"]}"] button', "Same person")
             browser.see("#linked", "Staff with linked keys or logins: 1")
             browser.press("#pairs button", "Different people")
@@ -36,7 +33,6 @@ def test_one_press_links_a_pair_or_settles_a_namesake_and_another_undoes_the_lin
             assert former_dids() == [dids["eric"]]
 
             browser.press("#linked summary")
-            browser.picture(Path("/tmp/former_2.png"))
             browser.press("#linked button", "Not the same person")
             browser.see("body", "Saved as different people")
             until(lambda: former_dids() is None)
