@@ -71,8 +71,8 @@ function pairRow(here, { newer, older, reasons }, canLink) {
     data: { newer: newer.did },
     cells: [
       didCell(here, newer), didCell(here, older), reasons.map((reason) => words(`duplicates.reason.${reason}`)).join(', '),
-      html`<span class="row">${canLink ? html`<button class="main" @click=${link}>${words('duplicates.same')}</button>` : omitted}
-        <button @click=${separate}>${words('duplicates.different')}</button></span>`,
+      html`<span class="row">${canLink ? html`<button class="plain" @click=${link}>${words('duplicates.same')}</button>` : omitted}
+        <button class="plain" @click=${separate}>${words('duplicates.different')}</button></span>`,
     ],
   };
 }
@@ -86,7 +86,7 @@ function linkedTable(here, linked) {
   const rows = linked.flatMap(({ dids }) => (dids.length > 2 ? dids : dids.slice(0, 1)).map((each) => ({
     cells: [
       didCell(here, each), dids.filter((other) => other !== each).map((other) => html`<div>${didCell(here, other)}</div>`),
-      html`<button @click=${deciding(here, 'separate', { dids: [each.did] })}>${words('duplicates.unlink')}</button>`,
+      html`<button class="plain" @click=${deciding(here, 'separate', { dids: [each.did] })}>${words('duplicates.unlink')}</button>`,
     ],
   })));
   return table(['table.who', 'duplicates.linkedTo', 'duplicates.decision'].map((title) => words(title)), rows);
