@@ -1,7 +1,9 @@
-"""``caretrace login test``: tries a login at the hospital's OpenID provider, and explains each claim."""
+"""``caretrace login``: tries a login at the hospital's OpenID provider, and maps accounts before a change of it."""
 
 import os
 import sys
+from collections import Counter
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, TextIO
@@ -9,14 +11,17 @@ from typing import Any, TextIO
 import click
 import msgspec
 
+from caretrace.answers.staff_links import NewAccount
 from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.client.lookup import call_operation
 from caretrace.client.session import Session
-from cli.account_changes import describe_coming_loss
+from caretrace.operations.staff_links import MAP_ACCOUNTS, AccountMapping
+from cli.account_changes import AccountScheme, KnownAccounts, describe_coming_loss
 from cli.command import CommandGroup, CommandResult
 from cli.layout import ColouredVerdict, format_fields, format_table, printable
-from cli.options import with_read_only_session
+from cli.options import with_options, with_read_only_session
 from cli.session import home_of_node
-from cli.summary import StatusMark
+from cli.summary import StatusMark, format_count
 from node.settings.config import GatewaySettings
 from node.settings.home import load_config
 
@@ -40,13 +45,7 @@ def read_client_secret(file: Path | None) -> str:
     return secret
 
 
-@click.group(
-    cls=CommandGroup,
-    elsewhere={
-        "accounts": "cli.commands.login_accounts:list_accounts",
-        "map": "cli.commands.login_accounts:map_accounts",
-    },
-)
+@click.group(cls=CommandGroup)
 def login() -> None:
     """Single sign-on: logins of staff at the hospital's OpenID provider."""
 
@@ -117,3 +116,108 @@ def prompt_browser_login(address: str) -> str:
 def _short(claim: Any) -> str:
     text = claim if isinstance(claim, str) else msgspec.json.encode(claim).decode()
     return text if len(text) <= _CLAIM_SHOWN_MAX else f"{text[:_CLAIM_SHOWN_MAX]}..."
+
+
+# --- A change of the provider -----------------------------------------------------------------------------------------
+
+
+def _scheme_options(function: Callable[..., Any]) -> Callable[..., Any]:
+    return with_options(
+        function,
+        click.option("--issuer", metavar="URL", help="The future issuer.  [that in config.toml]"),
+        click.option("--person-claim", metavar="CLAIM", help="The future person_claim.  [that in config.toml]"),
+    )
+
+
+def _future_scheme(session: Session, issuer: str | None, person_claim: str | None) -> AccountScheme:
+    stored = AccountScheme.of(load_config(home_of_node(session), os.environ).gateway)
+    return AccountScheme(issuer or stored.issuer, person_claim or stored.person_claim)
+
+
+@login.command(
+    "accounts",
+    example="caretrace login accounts --node north\ncaretrace login accounts --issuer https://id.example --node north",
+)
+@_scheme_options
+@with_read_only_session
+def list_accounts(session: Session, issuer: str | None, person_claim: str | None) -> CommandResult:
+    """List who has logged in, and what a change of issuer or person_claim does to them.
+
+    With either change, each person gets a new DID, which patients' consents do not name. Their blocks follow if the
+    node recognises the person: by the fhirUser at the same issuer, or because of caretrace login map.
+    """
+    return _show_outlooks(session, _future_scheme(session, issuer, person_claim), "")
+
+
+def _show_outlooks(session: Session, scheme: AccountScheme, done: str) -> CommandResult:
+    known = KnownAccounts(session)
+    outlooks = known.outlooks(scheme)
+    rows = [
+        [
+            each.practitioner.name,
+            known.value_of(each.subject, scheme)[1],
+            session.wallet.shown(each.practitioner.did),
+            each.practitioner.status,
+            outlook,
+        ]
+        for each, outlook in outlooks
+    ]
+    text = format_table(
+        ["NAME", "ACCOUNT", "PRACTITIONER", "STATUS", "NEXT LOGIN"], rows, "nobody has logged in", minor=["STATUS"]
+    )
+    accounts = [msgspec.to_builtins(each) | {"next_login": outlook} for each, outlook in outlooks]
+    counts = ", ".join(f"{count} {outlook}" for outlook, count in Counter(each for _, each in outlooks).items())
+    sentence = f"{done}With {scheme.issuer} and the claim {scheme.person_claim}: {counts}."
+    loss = known.format_loss([outlook for _, outlook in outlooks])
+    result = CommandResult({**scheme._asdict(), "can_link": known.can_link, "accounts": accounts}, text)
+    return result.listing(rows, sentence).with_warnings([f"{loss}: see caretrace login map --help"] if loss else [])
+
+
+@login.command(
+    "map",
+    example="caretrace login map --same account --issuer https://id.example --node north\n"
+    "caretrace login map accounts.csv --person-claim oid --node north",
+)
+@click.argument("file", required=False, type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.option(
+    "--same",
+    type=click.Choice(["account", "fhirUser"], case_sensitive=False),
+    help="Instead of a file: what stays the same for everybody.",
+)
+@_scheme_options
+@with_read_only_session
+def map_accounts(
+    session: Session, file: Path | None, same: str | None, issuer: str | None, person_claim: str | None
+) -> CommandResult:
+    """Say which account each person will have after a change of issuer or person_claim.
+
+    From protocol version 8 on, the node then links each new account to the old DID before its first read, so that
+    patients' blocks follow. Nobody gets an old key, so consents that name a person do not follow.
+
+    FILE is CSV or xlsx with the columns old and new. Old is an account as caretrace login accounts shows it, or a whole
+    DID. New is the value of the future person_claim. Rows about people who have never logged in are skipped.
+
+    To correct a mapping, map the account again. If it has led to a link already: caretrace practitioner unlink.
+    """
+    if (file is None) == (same is None):
+        raise usage_error("give either FILE or --same", "caretrace login map --help")
+    scheme = _future_scheme(session, issuer, person_claim)
+    known = KnownAccounts(session)
+    changing = [each for each, outlook in known.outlooks(scheme) if outlook != "unchanged"]
+    if not changing:
+        detail = f"no account changes with the issuer {scheme.issuer} and the person_claim {scheme.person_claim}"
+        raise usage_error(detail, "name the future settings with --issuer or --person-claim")
+    if file is not None:
+        # Imported late: it loads the readers of tables.
+        from cli.account_table import read_account_table
+
+        mapped = read_account_table(session, file, known, changing, scheme)
+    elif same == "account":
+        subjects = {each.practitioner.did: known.value_of(each.subject, scheme)[1] for each in changing}
+        mapped = {did: NewAccount(scheme.issuer, scheme.subject_of(value)) for did, value in subjects.items()}
+    else:
+        people = (each.practitioner for each in changing)
+        mapped = {each.did: NewAccount(scheme.issuer, fhir_user=each.fhir_user) for each in people if each.fhir_user}
+    call_operation(session, MAP_ACCOUNTS, AccountMapping(mapped))
+    done = f"Mapped {format_count(len(mapped), 'account')}. "
+    return _show_outlooks(session, scheme, done).with_fields(mapped=len(mapped))

@@ -11,10 +11,10 @@ from caretrace.client.lookup import call_operation
 from caretrace.client.session import Session
 from caretrace.operations.people import CHANGE_STAFF, STAFF, OfMember, StaffChange
 from cli.command import CommandGroup, CommandResult
-from cli.commands.staff_links import format_namesake_warnings
 from cli.layout import format_fields, format_table
 from cli.options import normalise_id_or_member_name, scoped_to_member, with_read_only_session
 from cli.practitioner_names import find_practitioner
+from cli.staff_links import format_namesake_warnings
 
 # What nodes accept (docs/spec/staff.md): control characters, and separators of lines and paragraphs, are refused.
 _STAFF_TEXT_MAX = 200

@@ -116,7 +116,7 @@ _SLOW = {name: {"timeout_s": 600.0} for name in ("cases", "unusual", "review", "
     cls=CommandGroup,
     context_settings={"default_map": _SLOW},
     elsewhere={
-        "duplicates": "cli.commands.staff_links:list_duplicates",
+        "duplicates": "cli.commands.officer.duplicates:list_duplicates",
         "import": "cli.commands.officer.table_import:import_table",
     },
 )

@@ -1,4 +1,4 @@
-"""The commands that say which DIDs are one practitioner's, and the question about a known name at an enrolment."""
+"""Asks about a known name at an enrolment, and describes the DIDs that are one practitioner's."""
 
 import shlex
 from collections.abc import Mapping, Sequence
@@ -21,105 +21,8 @@ from cli.prompts import ask_yes_or_no
 from cli.summary import StatusMark, format_count
 from node.hospital.people.staff_duplicates import comparable_name
 
-_REASONS = {"mapped": "mapped account", "fhir-user": "same fhirUser", "name": "same name"}
-_by = click.option("--by", metavar="NAME", default="", help="Your name, for the officers' log.  [your login name]")
-
-
-@click.command("link", cls=CliCommand, example="caretrace practitioner link ben-2 ben --node south")
-@click.argument("who", metavar="PRACTITIONER")
-@click.argument("others", metavar="OTHER...", nargs=-1, required=True)
-@_by
-@with_read_only_session
-def link_dids(session: Session, who: str, others: tuple[str, ...], by: str) -> CommandResult:
-    """Say that several keys or logins are one person's. It needs protocol version 8.
-
-    Patients' blocks of each then apply to the others, and so does an unjustified emergency. Consents do not follow.
-    Earlier links stay. For somebody's key at another hospital, give its DID.
-
-    To undo it: caretrace practitioner unlink.
-    """
-    require_protocol(session, FORMER_DIDS_SINCE)
-    dids = [find_practitioner(session, each) for each in (who, *others)]
-    person, fields = call_operation(session, LINK, StaffLink(dids, by or current_os_user_name()))
-    table = _format_person(session, person)
-    sentence = f"These {len(person.dids)} DIDs are one person. Patients' blocks follow them, and consents do not."
-    result = CommandResult(fields, table).with_sentence(sentence, body=table)
-    return result.with_warnings(_other_hospital_warnings(session, person))
-
-
-@click.command(
-    "unlink",
-    cls=CliCommand,
-    example="caretrace practitioner unlink carl --node south\n"
-    "caretrace practitioner unlink ben-osei --from ben --node south",
-)
-@click.argument("who", metavar="PRACTITIONER...", nargs=-1, required=True)
-@click.option("--from", "others", metavar="OTHER", multiple=True, help="The other person.  [all who are linked]")
-@_by
-@with_read_only_session
-def unlink_dids(session: Session, who: tuple[str, ...], others: tuple[str, ...], by: str) -> CommandResult:
-    """Correct a wrong link, or say that two practitioners with one name are different people.
-
-    The other person's blocks no longer apply, and no login links them again. If you name several DIDs, these stay
-    linked to each other.
-    """
-    dids = [find_practitioner(session, each) for each in who]
-    if not others and not any({*(fetch_person(session, did).former_dids or ())}.difference(dids) for did in dids):
-        raise usage_error(f"{who[0]} is linked to nobody else", "to settle a shared name, add --from OTHER")
-    separation = StaffSeparation(
-        dids, [find_practitioner(session, each) for each in others], by or current_os_user_name()
-    )
-    person, fields = call_operation(session, SEPARATE, separation)
-    table = _format_person(session, person)
-    sentence = f"Saved as different people. The other person's blocks do not apply to {who[0]}."
-    return CommandResult(fields, table).with_sentence(sentence, body=table)
-
-
-@click.command("duplicates", cls=CliCommand, example="caretrace officer duplicates --node south")
-@click.option("--linked", "lists_linked", is_flag=True, help="List the people whose DIDs are linked instead.")
-@with_read_only_session
-def list_duplicates(session: Session, lists_linked: bool) -> CommandResult:
-    """List staff who may appear twice, so that patients' blocks may miss one of their keys or logins.
-
-    It compares the names and the fhirUser of logins among this hospital's staff. Settle each pair with
-    caretrace practitioner link, or with caretrace practitioner unlink --from.
-    """
-    found, fields = call_operation(session, DUPLICATES, NoQuestion())
-    if lists_linked:
-        text = "\n\n".join(_format_person(session, each) for each in found.linked) or "no DIDs are linked"
-        return CommandResult(fields, text).listing(
-            found.linked, f"Found {format_count(len(found.linked), 'person', 'people')} with linked DIDs."
-        )
-    rows = [
-        [
-            " / ".join(dict.fromkeys(filter(None, (each.newer.name, each.older.name)))),
-            _format_did(session, each.newer),
-            _format_did(session, each.older),
-            ", ".join(_REASONS[reason] for reason in each.reasons),
-        ]
-        for each in found.pairs
-    ]
-    notes = []
-    if found.pairs and found.can_link:
-        notes.append("one person: caretrace practitioner link NEWER OLDER")
-    elif found.pairs:
-        notes.append(f"linking needs protocol version {FORMER_DIDS_SINCE}; until then, patients must block each DID")
-    if found.pairs:
-        notes.append("different people: caretrace practitioner unlink NEWER --from OLDER")
-    if found.unnamed:
-        notes.append(f"not compared: {format_count(found.unnamed, 'DID')} without a name; see caretrace staff name")
-    text = format_table(["NAME", "NEWER", "OLDER", "WHY"], rows, "no name or fhirUser appears twice")
-    return CommandResult(fields, text, "\n".join(notes)).listing(
-        rows, f"{format_count(len(rows), 'pair')} of DIDs may be one person.", StatusMark.WARNING
-    )
-
-
-def _format_did(session: Session, each: StaffDid) -> str:
-    kind = "login" if each.is_login else "key"
-    return f"{session.wallet.shown(each.did)} ({kind if each.status == 'valid' else each.status})"
-
-
-def _format_person(session: Session, person: LinkedPerson) -> str:
+def format_linked_person(session: Session, person: LinkedPerson) -> str:
+    """Format the DIDs of one practitioner as a table."""
     rows = [
         [session.wallet.shown(each.did), each.member, "login" if each.is_login else "key", each.status, each.name]
         for each in person.dids
@@ -127,7 +30,7 @@ def _format_person(session: Session, person: LinkedPerson) -> str:
     return format_table(["PRACTITIONER", "HOSPITAL", "KIND", "STATUS", "NAME"], rows, "nobody")
 
 
-def _other_hospital_warnings(session: Session, person: LinkedPerson) -> list[str]:
+def format_other_hospital_warnings(session: Session, person: LinkedPerson) -> list[str]:
     """Warn of a DID that is still in use at another hospital, and lacks a link: only that hospital can add it."""
     own = {each.did for each in person.dids if each.member == session.status.member}
     return [
@@ -192,7 +95,7 @@ def with_links_of_new_did(
         former = [each.did for each in person.dids if each.did != did]
         enrolled = enrolled.with_fields(former_dids=former)
         session.feedback.note(f"patients' blocks of {', '.join(map(session.wallet.shown, former))} apply to them too")
-        enrolled = enrolled.with_warnings(_other_hospital_warnings(session, person))
+        enrolled = enrolled.with_warnings(format_other_hospital_warnings(session, person))
     if different:
         call_operation(session, SEPARATE, StaffSeparation([did], different, current_os_user_name()))
     return enrolled
