@@ -1,30 +1,18 @@
 """Reads the table with which an operator maps the old accounts of logins to new ones."""
 
-import os
-from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator
+from collections import defaultdict
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
-
-import click
-import msgspec
 
 from caretrace.answers.staff_links import LoginAccount, NewAccount
 from caretrace.client.errors import usage_error
-from caretrace.client.lookup import call_operation
 from caretrace.client.session import Session
-from caretrace.operations.staff_links import MAP_ACCOUNTS, AccountMapping
 from cli.account_changes import AccountScheme, KnownAccounts
-from cli.command import CliCommand, CommandResult
 from cli.import_files import TableInput, read_file_or_sheets, unreadable_file_error
-from cli.layout import format_table
-from cli.options import with_options, with_read_only_session
-from cli.session import home_of_node
 from cli.summary import format_count
 from node.hospital.access_log.formats import AuditFileReader, read_table_fields
 from node.hospital.access_log.ingest import InvalidAuditEventError, TableHeaderError, UnreadableInputError
 from node.settings.config import LogSourceSettings
-from node.settings.home import load_config
 
 _COLUMNS = {"old": ("old", "old account", "did"), "new": ("new", "new account")}
 

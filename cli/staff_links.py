@@ -3,23 +3,20 @@
 import shlex
 from collections.abc import Mapping, Sequence
 
-import click
-
-from caretrace.answers.staff_links import LinkedPerson, StaffDid
+from caretrace.answers.staff_links import LinkedPerson
 from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.lookup import call_operation, fetch_person
-from caretrace.client.sending import require_protocol
 from caretrace.client.session import Session
 from caretrace.operations.operation import NoQuestion
 from caretrace.operations.staff_links import DUPLICATES, LINK, SEPARATE, StaffLink, StaffSeparation
 from caretrace.protocol.people import FORMER_DIDS_SINCE
-from cli.command import CliCommand, CommandResult
+from cli.command import CommandResult
 from cli.layout import format_table, printable
-from cli.options import current_os_user_name, with_read_only_session
+from cli.options import current_os_user_name
 from cli.practitioner_names import fetch_staff_names, find_practitioner
 from cli.prompts import ask_yes_or_no
-from cli.summary import StatusMark, format_count
 from node.hospital.people.staff_duplicates import comparable_name
+
 
 def format_linked_person(session: Session, person: LinkedPerson) -> str:
     """Format the DIDs of one practitioner as a table."""
