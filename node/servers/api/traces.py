@@ -101,6 +101,7 @@ NEVER_REFUSED = frozenset(
         "GET /v1/consents",
         "GET /v1/consents/{consent}",
         "GET /v1/care-teams",
+        "GET /v1/sensitive-records",
         "GET /v1/labels",
         "GET /v1/label-rules",
         "GET /v1/research/{did}",
@@ -112,7 +113,9 @@ NEVER_REFUSED = frozenset(
         "GET /v1/counter/scan",
         "GET /v1/products/implants",
         "GET /v1/products/lots/{gtin}/{lot:path}",
-        # A repair begins with this list.
+        # A repair begins with these lists.
+        "GET /v1/misfiled-records",
+        "GET /v1/mixed-up-records",
         "GET /v1/vault/refused",
     }
 )
