@@ -63,6 +63,7 @@ async function logOf(looks, { headers, known = [], ...more } = {}) {
   const patient = { id: PIA, did: PIA, name: 'Pia Weiss', numbers: ['http://hl7.org/fhir/sid/us-ssn|999-11-2222', 'urn:north|2196060'], number: '2196060', complaints: [] };
   const answers = {
     '/v1/officer/patients': { patients: [patient] }, '/v1/officer/looks': { looks, next: null, patients: [PIA, MERGED_CHART], logs: [], ...more },
+    '/v1/people/did:key:nurse1': { role: 'nurse', member: 'south' },
     '/v1/audit/network': { entries: looks }, '/v1/members': { members: [] }, '/v1/patient-names/show': { patients: known, unanswered: [] },
   };
   globalThis.fetch = async (path) => Response.json(answers[path.split('?')[0]], { headers });
@@ -140,6 +141,12 @@ test('a hospital\'s upkeep is the row of the proxy who has decided, and groups a
   assert.match(atSouth[0], /^The patient's proxy.*Person …ey:eva.*\| Revoked a consent · for Dr Novak · South Hospital copied the decision made at North Hospital/);
   assert.match(atSouth[1], /^South Hospital.*because this chart is no longer in the patient's account/);
   assert.match(atSouth[2], /^The patient \|.*\| Own records$/);
+});
+
+test('a blocked practitioner without a name is told by role, hospital and code', async () => {
+  const page = await logOf([{ ...READ, actor: PIA, record: null, action: 'exclude', consent: 'x-1', grantees: ['did:key:nurse1'] }]);
+
+  assert.equal(page.all('td[data-title=What]')[0].wording, 'Made an exclusion · for A nurse at South Hospital (Code …nurse1)');
 });
 
 test('a report says why it counts a possible export, and only then', async () => {

@@ -43,6 +43,8 @@ async function showPatient(here, place, patient, isForPatient = false) {
   });
   const { line } = place.dataset;
   const looks = withMarks(list.looks).filter((each) => (each.line ?? each.transaction).startsWith(line));
+  // A practitioner without a name on the staff list is known by role and hospital.
+  await here.names.look(looks.flatMap(({ grantees = [] }) => grantees.filter((each) => each.startsWith('did:'))));
   const rows = rowsOf(here, looks, isForPatient ? new Map() : await namesOfDelegates(here, looks));
   const titles = ['table.when', 'table.who', 'table.what', 'officer.block', 'readings.basis'].map((title) => words(title));
   const exported = ['table.who', 'table.what', 'officer.block', 'table.reference', 'readings.basis'].map((title) => words(title));

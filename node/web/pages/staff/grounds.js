@@ -95,6 +95,9 @@ function groupWords(names, groups) {
   }))];
 }
 
+/** @param {{ name: string, about: string }} person */
+const unnamedWords = ({ name, about }) => (about ? `${name} (${about})` : name);
+
 /**
  * A decision, with whom it names.
  * @param {any} names
@@ -103,7 +106,7 @@ function groupWords(names, groups) {
 export function consentChange(names, { action, grantees = [], groups = [], until, member, is_upkeep: isUpkeep, copied_from: original }) {
   const parts = [words(`entry.${action}`)];
   const people = grantees.filter((/** @type {string} */ each) => !groups.includes(each))
-    .map((/** @type {string} */ each) => (each.startsWith('did:') ? names.person(each).name : each));
+    .map((/** @type {string} */ each) => (each.startsWith('did:') ? unnamedWords(names.person(each)) : each));
   if (grantees.length) parts.push(words('entry.grantees', { grantees: listed([...people, ...groupWords(names, groups)]) }));
   if (until) parts.push(words('entry.until', { time: time(until) }));
   if (isUpkeep && original) parts.push(words('entry.copied', { hospital: names.hospital(member), first: names.hospital(original.member) }));
