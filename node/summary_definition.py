@@ -68,6 +68,8 @@ STAY_CLASSES = {each: each for each in ("IMP", "ACUTE", "NONAC", "EMER", "OBSENC
 STAY_CLASSES |= {"I": "IMP", "INPATIENT": "IMP", "STATIONÄR": "IMP", "E": "EMER", "EMERGENCY": "EMER"}
 """HL7's class of an Encounter that is a stay, by the code or name that a system may write, in upper case."""
 ONGOING_STAY_STATUSES = ("in-progress", "arrived", "triaged", "onleave")
+VISIT_CANCELLATION_NOTES = {"cancelled": "Visit cancelled.", "deleted": "Visit deleted by the sender."}
+"""The note of a derived record, by the code of its extension ``visit-cancelled``."""
 DISPOSITION_CODE = "55128-3"
 """LOINC's code of the Observation that says where a patient went after a stay."""
 DISPOSITION_SYSTEMS = (
@@ -159,6 +161,7 @@ ALLERGY_NAME_PATTERN = (
 )
 ALLERGY_CODE_PATTERN = r"^(Z88|Z91\.?0|T78\.?[0-24]|T88\.?6)"
 """In ICD-10: an allergy in the history, and anaphylaxis."""
+PREGNANCY_CODE_PATTERN = "^(77386006|72892002|47200007|LA15173-0|Z3[34A]|O09)"
 ALLERGEN_AFFIXES = (
     "^(allergy|intolerance|hypersensitivity|allergic reaction) (to|caused by) |^allergie gegen "
     "|[ -]?(allergy|allergie|intolerance|hypersensitivity)$"

@@ -16,6 +16,7 @@ from typing import NamedTuple
 from xml.etree.ElementTree import Element
 
 from node.formats.analysis.classification import category_of_code, names_imaging_study
+from node.formats.conversion.cancellations import mark_visit_cancelled
 from node.formats.conversion.cda_dosage import read_dosage
 from node.formats.conversion.cda_narrative import copy_narrative_allergies
 from node.formats.conversion.cda_values import CdaValueReader, is_negated, read_attribute, read_id, read_time
@@ -44,6 +45,7 @@ from node.formats.conversion.facts import (
 from node.formats.conversion.placeholders import is_uncoded_placeholder, names_substance, normalise_no_known_allergy
 from node.formats.conversion.stays import classify_cda_encounter
 from node.formats.fhir import sections
+from node.formats.hl7v2.visit_events import VisitEvent
 from node.formats.xml_tree import render_text
 
 _STATEMENTS = (
@@ -103,6 +105,7 @@ _MEDICINE_STATUSES = {
     "aborted": "stopped",
     "cancelled": "stopped",
     "discontinued": "stopped",
+    "obsolete": "stopped",
     "stopped": "stopped",
     "suspended": "on-hold",
     "held": "on-hold",
@@ -462,6 +465,9 @@ class CdaEntryMapper:
         if day := period["start"][:10]:
             for diagnosis in self._found.facts[count:]:
                 diagnosis.resource |= {"encounter": {"display": f"Visit of {day}"}, "recordedDate": day}
+        if _status(entry) == "nullified":
+            for diagnosis in self._found.facts[count:]:
+                diagnosis.resource = mark_visit_cancelled(diagnosis.resource, VisitEvent.CANCELLED)
         if not (kind or period["start"]):
             self._found.add_gap("an encounter has neither a type nor a time", "Encounter")
             return

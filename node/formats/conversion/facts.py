@@ -6,6 +6,8 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Any, Literal, NamedTuple
 
+from node.formats.hl7v2.visit_events import VisitEvent
+
 Json = dict[str, Any]
 
 DERIVED_TYPES = (
@@ -96,6 +98,7 @@ class _FactContext:
         quotes: the facts that an excerpt is known to repeat.
         is_gap_notice: it is an excerpt that quotes nothing, so each reader of its section's facts may have it.
         stay: it is the stay of its original, as an ``event`` such as an admission or as a mere ``update`` states it.
+        visit_event: what the message of such a stay does to its visit; None for an update, and in C-CDA.
         rank: the position of a diagnosis among those of its message, from 1.
         reported: when a result in HL7 v2 was issued, or else sent.
         is_in_corrected_report: it is a result whose report is a correction, whatever its own status.
@@ -112,6 +115,7 @@ class _FactContext:
     quotes: tuple["ClinicalFact", ...] = ()
     is_gap_notice: bool = False
     stay: Literal["", "event", "update"] = ""
+    visit_event: VisitEvent | None = None
     rank: int = 0
     reported: str = ""
     is_in_corrected_report: bool = False
@@ -173,6 +177,34 @@ class ClinicalFact(_FactContext):
         return self.stage < ClinicalFactStatus.WITHDRAWN and self.stage != ClinicalFactStatus.CONFIRMED
 
 
+class LabOrder(NamedTuple):
+    """One OBR of a message, as far as a cancellation needs it.
+
+    Attributes:
+        key: its number, its test, and its parent's test and sub-id.
+        specimen: its collection time; empty if it states none.
+        facts: its results and files, and its report.
+        cancellation: ``report`` for X in OBR-25. ``order`` if only its ORC says so, which cancels no final result.
+    """
+
+    key: tuple[str, ...]
+    specimen: str
+    issued_s: int
+    has_filler_number: bool
+    facts: tuple[ClinicalFact, ...]
+    cancellation: Literal["", "order", "report"]
+
+    @property
+    def has_results(self) -> bool:
+        """Whether it has more than a report."""
+        return any(each.type != "DiagnosticReport" for each in self.facts)
+
+    @property
+    def comment(self) -> str:
+        """What the sender has written about the whole order."""
+        return "".join(each.resource.get("conclusion", "") for each in self.facts)
+
+
 class ConversionGap(NamedTuple):
     """Facts of a FHIR type that only the original has. ``why`` never quotes the original."""
 
@@ -198,6 +230,7 @@ class Conversion:
     An excerpt has the content of ``copied_gaps``. Only a C-CDA has ``document_id`` and ``replaced_ids``.
     ``is_superseded`` is the status of the DocumentReference around it.
     ``unknown_document_type`` is the code of a letter's type, if no table has it and no text explains it.
+    Only a message has a ``visit``: the number in PV1-19, or else what identifies its stay.
     """
 
     format: Literal["ccda", "hl7v2", "dicom", "fhir"]
@@ -205,12 +238,14 @@ class Conversion:
     document_id: str = ""
     replaced_ids: tuple[str, ...] = ()
     is_superseded: bool = False
+    visit: str = ""
     issued_s: int = 0
     sent_s: int = 0
     facts: list[ClinicalFact] = field(default_factory=list)
     gaps: list[ConversionGap] = field(default_factory=list)
     status_changes: list[OrderEvent] = field(default_factory=list)
     halts: dict[OrderEvent, OrderHalt] = field(default_factory=dict)
+    lab_orders: list[LabOrder] = field(default_factory=list)
     copied_gaps: set[ConversionGap] = field(default_factory=set)
     lists: list[StatedList] = field(default_factory=list)
     unknown_document_type: str | None = None

@@ -47,7 +47,7 @@ from node.formats.conversion.hl7_values import (
 from node.formats.conversion.placeholders import is_placeholder, normalise_no_known_allergy
 from node.formats.conversion.sensitive_allergies import separate_sensitive_text
 from node.formats.conversion.settings import ConversionSettings
-from node.formats.conversion.stays import cancels_discharge, map_hl7_stay, refer_to_stay
+from node.formats.conversion.stays import cancels_discharge, map_hl7_stay, may_not_have_begun, refer_to_stay
 from node.formats.document_types import build_standard_coding, find_hl7_document_type, is_known_document_type
 from node.formats.hl7v2.parser import Hl7Message
 
@@ -60,8 +60,6 @@ _NO_VACCINE = "998"
 _VACCINE_FINDINGS = ("31044-1", "30945-0", "59784-9", "75505-8")
 """A reaction, a contraindication, and presumed or proven immunity."""
 _FREE_TEXT_CODE = re.compile(r"0+|9+|-1|OTH(ER)?|UNK(NOWN)?|MISC|N/?A|FT|(FREE.?)?TEXT", re.IGNORECASE)
-_PLANNING_EVENTS = ("A05", "A11", "A14", "A27", "A38")
-"""They plan or cancel an admission, so their procedures may never have happened."""
 _UNMAPPED = {
     "OBX": "Observation",
     "OBR": "ServiceRequest",
@@ -85,6 +83,7 @@ def convert_hl7_message(message: Hl7Message, settings: ConversionSettings) -> Co
             found.add_gap("the message is about several patients", ANY_TYPE)
         return found
     found.topics = _find_service_topics(find_segment(segments, "PV1"))
+    found.visit = find_segment(segments, "PV1").value(19)
     _map_segments(segments, found)
     _drop_settled_diagnoses(found)
     for rank, diagnosis in enumerate((each for each in found.facts if each.type == "Condition"), 1):
@@ -115,7 +114,7 @@ def _find_service_topics(visit: Hl7Segment) -> frozenset[str]:
 def _map_segments(segments: Sequence[Hl7Segment], found: Conversion) -> None:
     """Map the segments that mean the same in all messages."""
     visit = find_segment(segments, "PV1").value(19)
-    is_plan = segments[0].value(9, 2).upper() in _PLANNING_EVENTS or find_segment(segments, "PV1").code(2) == "P"
+    is_plan = may_not_have_begun(segments)
     mapped = defaultdict[str, list[ClinicalFact]](list)
     for segment in (each for each in segments if each.name in _SEGMENT_MAPPERS):
         kind, mapper = _SEGMENT_MAPPERS[segment.name]
@@ -154,17 +153,16 @@ def _add_lists(
 
 
 def _map_admission(segments: Sequence[Hl7Segment], found: Conversion) -> None:
-    """Add the stay. Its reason is a record of its own, unless the message has diagnoses, and is cancelled with it."""
+    """Add the stay. Its reason is a record of its own, unless the message has diagnoses."""
     if (stay := map_hl7_stay(segments)) is None:
         return
     found.facts.append(stay)
+    found.visit = stay.key[1]
     found.facts += map_hl7_disposition(find_segment(segments, "PV1"), stay, is_reopened=cancels_discharge(segments))
     visit = find_segment(segments, "PV1").value(19)
     reason = find_segment(segments, "PV2").concept(3)
     key = (visit, "reason", "PV2")
-    if visit and not stay.has_content:
-        found.facts.append(_fact({"resourceType": "Condition"}, key, is_deleted=True))
-    elif visit and not (is_placeholder(concept_name(reason)) or find_segment(segments, "DG1").name):
+    if visit and not (is_placeholder(concept_name(reason)) or find_segment(segments, "DG1").name):
         resource = {
             "resourceType": "Condition",
             "verificationStatus": build_hl7_concept("condition-ver-status", "provisional"),

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import pairwise
+from typing import Literal
 
 from caretrace.clinical.interpretations import INTERPRETATION_CODES
 from node.formats.analysis.classification import category_of_code, find_context_topics, names_imaging_study
@@ -24,7 +25,14 @@ from node.formats.conversion.datatypes import (
     require_concept,
     with_decimal_point,
 )
-from node.formats.conversion.facts import ClinicalFact, ClinicalFactStatus, Conversion, Json, UnconvertibleError
+from node.formats.conversion.facts import (
+    ClinicalFact,
+    ClinicalFactStatus,
+    Conversion,
+    Json,
+    LabOrder,
+    UnconvertibleError,
+)
 from node.formats.conversion.hl7_unread import UnreadText, keep_unread, read_comments, read_unread_fields
 from node.formats.conversion.hl7_values import (
     Hl7Segment,
@@ -59,6 +67,8 @@ _REPORT_STATUSES = _STATUSES | {
 }
 _INHERITED_STATUSES = ("P", "R", "C", "X")
 """What OBR-25 says for a result without OBX-11. Not F: such a sender may correct a value by sending it again."""
+_CANCELLING_CONTROLS = ("CA", "CR", "OC")
+"""In ORC-1: a request to cancel, its confirmation, and the filler's own cancellation."""
 _UNKNOWN = ("unknown", ClinicalFactStatus.STATED)
 _UNNAMED_REPORT = {"text": "Report"}
 _GENERAL_SECTIONS = {"laboratory": "LAB", "imaging": "RAD"}
@@ -161,7 +171,9 @@ class _OrderMapper:
         self._time = order.time(7)
         parent = order.value(26).partition("&")[0], order.value(26, 2).replace("&", "^").strip("^")
         self._parent = order.value(26, 3) or (message.organisms.get(parent, " ".join(parent)) if any(parent) else "")
-        self._key = (self._number, concept_key(self._test), self._time.key, *parent) if self._number else ()
+        self._key: tuple[str, ...] = (
+            (self._number, concept_key(self._test), self._time.key, *parent) if self._number else ()
+        )
         specimens = [each for each in group if each.name == "SPM"]
         self._specimen, self._specimen_state = _describe_specimens(order, specimens)
         self._unread_of_specimens = [*read_unread_fields(specimens)]
@@ -187,8 +199,28 @@ class _OrderMapper:
             for each in facts:
                 each.topics |= topics
         self._found.facts += facts
+        if self._key:
+            self._found.lab_orders.append(self._describe_order((*facts,)))
         for fact, segments in facts.items():
             self._keep_unread(fact, segments)
+
+    def _describe_order(self, facts: tuple[ClinicalFact, ...]) -> LabOrder:
+        number, test, time, *parent = self._key
+        return LabOrder(
+            key=(number, test, *parent),
+            specimen=time if self._time.value else "",
+            issued_s=self._issued_s,
+            has_filler_number=bool(self._order.value(3)),
+            facts=facts,
+            cancellation=self._read_cancellation(),
+        )
+
+    def _read_cancellation(self) -> Literal["", "order", "report"]:
+        if self._order.code(25) == "X":
+            return "report"
+        control = find_segment(self._group, "ORC")
+        is_cancelled = control.code(1) in _CANCELLING_CONTROLS or control.code(5) == "CA"
+        return "order" if is_cancelled and not find_segment(self._group, "OBX").name else ""
 
     def _keep_unread(self, fact: ClinicalFact, segments: Sequence[Hl7Segment]) -> None:
         """Each result gets the words about its specimen. A report gets them only if it has no result."""
@@ -357,7 +389,10 @@ class _OrderMapper:
         if results and not any(each.has_content for each in results):
             stage = min(each.stage for each in results)
         has_results = any(each.name == "OBX" for each in self._group)
-        if stage >= ClinicalFactStatus.CORRECTED and not has_results:
+        cancellation = self._read_cancellation()
+        if cancellation == "order" and stage <= ClinicalFactStatus.STATED:
+            status, stage = "cancelled", ClinicalFactStatus.STATED
+        if stage >= ClinicalFactStatus.CORRECTED and not (has_results or (cancellation == "report" and self._key)):
             self._found.add_gap("an order is cancelled or corrected without naming its results", "Observation")
         is_pending = status == "registered" and not (results or self._parent)
         resource = {

@@ -8,9 +8,11 @@ import dataclasses
 from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
+from node.formats.conversion.cancellations import find_fitting_specimens
 from node.formats.conversion.datatypes import drop_empty
 from node.formats.conversion.facts import ENDED_STATUSES, ClinicalFact, ClinicalFactStatus, Conversion, Json, OrderEvent
 from node.formats.conversion.originals import assign_fact_ids
+from node.formats.hl7v2.visit_events import VisitEvent
 
 OUTDATED_NOTE = "Outdated: its hospital has changed this since, and the change is not included. Ask that hospital."
 _OUTDATED = "outdated"
@@ -23,7 +25,7 @@ class Retraction(NamedTuple):
     """What has become of a fact, which is named as ``Type/id``, and the sender's times. Stored: only append fields.
 
     ``status`` is ``withdrawn``, ``wrong-patient``, ``outdated``, or that of a prescription or a stay.
-    ``end`` is the time of a discharge, which ends the orders of its ward.
+    ``end`` is the time of a discharge, which ends the orders of its ward. For a withdrawn stay it is the event.
     """
 
     fact: str
@@ -44,6 +46,7 @@ def find_retractions(stored: Conversion, withheld: Conversion, scope: str) -> It
     news = name_facts(withheld, scope)
     olds = name_facts(stored, scope)
     yield from _find_changed_excerpts(olds, stored, news, withheld)
+    cancelled = {*_find_cancelled_results(stored, withheld)}
     for name, fact in olds.items():
         if not fact.has_content:
             continue
@@ -51,6 +54,17 @@ def find_retractions(stored: Conversion, withheld: Conversion, scope: str) -> It
             yield from _compare(name, fact, stored, news[name], withheld)
         elif stored.sender == withheld.sender:
             yield from _find_order_changes(name, fact, stored, withheld)
+            if fact in cancelled:
+                yield Retraction(name, _OUTDATED)
+
+
+def _find_cancelled_results(stored: Conversion, withheld: Conversion) -> Iterator[ClinicalFact]:
+    """Yield the facts that a cancelled report may mean. Being outdated is true enough of each specimen that fits."""
+    for cancelling in (each for each in withheld.lab_orders if each.cancellation == "report"):
+        for order in (each for each in stored.lab_orders if each.key == cancelling.key):
+            is_earlier = (order.issued_s or stored.issued_s) <= (cancelling.issued_s or withheld.issued_s)
+            if is_earlier and find_fitting_specimens(cancelling.specimen, [order.specimen]):
+                yield from order.facts
 
 
 def _find_changed_excerpts(
@@ -81,7 +95,9 @@ def _compare(
 ) -> Iterator[Retraction]:
     times = _times_of(new, withheld)
     status = new.resource.get("status", "")
-    if new.stage >= ClinicalFactStatus.WITHDRAWN:
+    if new.visit_event and not new.has_content:
+        yield Retraction(name, "withdrawn", *times, end=new.visit_event.value)
+    elif new.stage >= ClinicalFactStatus.WITHDRAWN:
         yield Retraction(name, "withdrawn" if new.stage == ClinicalFactStatus.WITHDRAWN else "wrong-patient", *times)
     elif times < _times_of(old, stored) or not _is_changed(old, new):
         return
@@ -164,10 +180,13 @@ def _as_later_message(retraction: Retraction, fact: ClinicalFact, stored: Conver
         return later
     if retraction.status in _WITHDRAWALS:
         repeated.stage = _WITHDRAWALS[retraction.status]
+        if fact.stay:
+            repeated.visit_event = VisitEvent(retraction.end or VisitEvent.CANCELLED)
     elif fact.stay:
         period = fact.resource.get("period", {}) | {"end": retraction.end}
         repeated.resource = drop_empty(fact.resource | {"status": retraction.status, "period": period})
         repeated.stay = "event"
+        repeated.visit_event = VisitEvent.BEGUN
     elif retraction.status == _OUTDATED:
         repeated.resource = _mark_outdated(fact.resource)
     else:

@@ -10,20 +10,23 @@ from node.formats.conversion.cda_values import read_attribute, read_time
 from node.formats.conversion.datatypes import TERMINOLOGY, Hl7Time, build_period, concept_name, drop_empty
 from node.formats.conversion.facts import ClinicalFact, ClinicalFactStatus, Json
 from node.formats.conversion.hl7_values import Hl7Segment, find_segment
+from node.formats.hl7v2.visit_events import (
+    ARRIVALS,
+    CANCELLATIONS,
+    CANCELLED_DISCHARGE,
+    CLASS_CHANGES,
+    DISCHARGE,
+    PLANS,
+    VisitEvent,
+)
 
 _CLASSES = {"I": "IMP", "B": "IMP", "E": "EMER", "O": "AMB", "R": "AMB", "P": "PRENC"}
 _CDA_CLASSES = (*_CLASSES.values(), "ACUTE", "NONAC", "OBSENC", "SS", "HH", "VR", "FLD")
 _HOSPITAL_ADMISSION = "32485007"
 """In SNOMED CT."""
 _CLASSES_BY_NAME = {"inpatient": "IMP", "hospital admission": "IMP", "emergency": "EMER"}
-_ARRIVALS = ("A01", "A04")
-_PLANS = ("A05", "A14")
-_CANCELLATIONS = ("A11", "A27", "A38")
 _UPDATES = ("A02", "A08", "A12")
-_CLASS_CHANGES = ("A06", "A07")
-_DISCHARGE = "A03"
-_CANCELLED_DISCHARGE = "A13"
-_EVENTS = (*_ARRIVALS, *_PLANS, *_CANCELLATIONS, *_UPDATES, *_CLASS_CHANGES, _DISCHARGE, _CANCELLED_DISCHARGE)
+_EVENTS = (*ARRIVALS, *PLANS, *CANCELLATIONS, *_UPDATES, *CLASS_CHANGES, DISCHARGE, CANCELLED_DISCHARGE)
 _ENCOUNTER = "componentOf/encompassingEncounter"
 
 
@@ -50,7 +53,14 @@ def _read_event(segments: Sequence[Hl7Segment]) -> str:
 
 def cancels_discharge(segments: Sequence[Hl7Segment]) -> bool:
     """Tell whether an ADT message reopens its stay."""
-    return _read_event(segments) == _CANCELLED_DISCHARGE
+    return _read_event(segments) == CANCELLED_DISCHARGE
+
+
+def may_not_have_begun(segments: Sequence[Hl7Segment]) -> bool:
+    """Tell whether a message plans or cancels an admission, so that its procedures may never have happened."""
+    event = _read_event(segments)
+    is_cancelled = CANCELLATIONS.get(event) in (VisitEvent.CANCELLED, VisitEvent.PLAN_CANCELLED)
+    return is_cancelled or event in PLANS or find_segment(segments, "PV1").code(2) == "P"
 
 
 def map_hl7_stay(segments: Sequence[Hl7Segment]) -> ClinicalFact | None:
@@ -62,27 +72,29 @@ def map_hl7_stay(segments: Sequence[Hl7Segment]) -> ClinicalFact | None:
         return None
     occurred = _first_known(header.time(6, 2), segments[0].time(7))
     start = visit.time(44)
-    end = Hl7Time() if event == _CANCELLED_DISCHARGE else visit.time(45)
+    end = Hl7Time() if event == CANCELLED_DISCHARGE else visit.time(45)
     # A stay that nothing identifies could never be ended.
     key = visit.value(19) or (start.value and start.key)
     if not key or (event in _UPDATES and not (start.value or end.value)):
         return None
     status = "in-progress" if is_in_hospital(visit) else "unknown"
-    if event in _ARRIVALS:
+    if event in ARRIVALS:
         start = _first_known(start, occurred)
-    if event == _DISCHARGE:
+    if event == DISCHARGE:
         end = _first_known(end, occurred)
-    elif event in _PLANS or visit.code(2) == "P":
+    elif event in PLANS or visit.code(2) == "P":
         start = _first_known(find_segment(segments, "PV2").time(8), start)
         status = "planned"
     # Some senders write the expected discharge into PV1-45.
-    if event != _DISCHARGE and end.seconds > max(occurred.seconds, segments[0].time(7).seconds):
+    if event != DISCHARGE and end.seconds > max(occurred.seconds, segments[0].time(7).seconds):
         end = Hl7Time()
     resource = _build_encounter(visit.value(19), _read_class(visit), status, start, end)
     fact = ClinicalFact(resource, ("stay", key), stay="update" if event in _UPDATES else "event")
-    if event in _CANCELLATIONS:
+    if event not in _UPDATES:
+        fact.visit_event = CANCELLATIONS.get(event, VisitEvent.PLANNED if status == "planned" else VisitEvent.BEGUN)
+    if event in CANCELLATIONS:
         fact.stage = ClinicalFactStatus.WITHDRAWN
-    elif event == _DISCHARGE:
+    elif event == DISCHARGE:
         # It follows an admission or an update of the same second.
         fact.issued_s = (header.time(2).seconds or segments[0].time(7).seconds) + 1
     return fact

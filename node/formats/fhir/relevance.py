@@ -60,6 +60,11 @@ def clinical_relevance_of(resource: dict[str, Any]) -> Relevance | None:
     return "paperwork" if is_survey and not _is_needed_survey(resource) else None
 
 
+def forbids_resuscitation(resource: dict[str, Any]) -> bool:
+    """Tell whether the code of an order or a problem says so."""
+    return any(map(_NO_RESUSCITATION.search, _texts(resource, "code.coding.code", "code.coding.display", "code.text")))
+
+
 def _is_needed_survey(resource: dict[str, Any]) -> bool:
     return bool(
         _texts(resource, "code.coding.code") & _NEEDED_AT_ONCE
@@ -77,8 +82,7 @@ def _is_lasting(kind: str, resource: dict[str, Any]) -> bool:
         case "Consent":
             return holds and bool(texts("scope.coding.code", "category.coding.code") & _DIRECTIVES)
         case "ServiceRequest":
-            names = texts("code.coding.code", "code.coding.display", "code.text")
-            return holds and bool(resource.get("doNotPerform") or any(map(_NO_RESUSCITATION.search, names)))
+            return holds and bool(resource.get("doNotPerform") or forbids_resuscitation(resource))
         case "Specimen":
             # Its note may say that a result cannot be trusted.
             return bool(resource.get("note") or resource.get("condition") or "unsatisfactory" in texts("status"))

@@ -1,6 +1,7 @@
 """Builds the sections of ``$summary``, an International Patient Summary (IPS), by ``node.summary_definition``.
 
 ``sections`` sorts the ``entries``, ``repeats`` finds those that say the same, and ``reports`` keeps a report's order.
+``cancellations`` finds what came with a cancelled visit or report, and ``ranges`` the unflagged results to mark.
 ``medicine_states`` decides which medicines are current. ``medicines`` and ``conflicts`` compare the senders,
 and ``narrative`` writes the text. ``node/web/pages/summary`` has the same rules for the pages.
 """

@@ -4,6 +4,7 @@ import re
 from collections import defaultdict
 from collections.abc import Sequence
 
+from node.formats.fhir.relevance import forbids_resuscitation
 from node.formats.summary.entries import StatedDate, SummaryEntry, SummaryRow
 from node.summary_definition import (
     ALLERGEN_AFFIXES,
@@ -12,6 +13,7 @@ from node.summary_definition import (
     DENIAL_CODES,
     DENIAL_PATTERN,
     NOT_ASKED_CODES,
+    PREGNANCY_CODE_PATTERN,
     SEMANTIC_TAGS,
 )
 
@@ -55,6 +57,13 @@ def _names_allergy(entry: SummaryEntry) -> bool:
         return False
     has_code = any(re.match(ALLERGY_CODE_PATTERN, each) for each in entry.texts("code.coding.code"))
     return has_code or bool(re.search(ALLERGY_NAME_PATTERN, _name_of(entry)))
+
+
+def is_warning(problem: SummaryEntry) -> bool:
+    """Tell whether a problem changes what is done in the next minute: an allergy, a pregnancy, or a DNR order."""
+    codes = problem.texts("code.coding.code")
+    is_pregnancy = any(re.match(PREGNANCY_CODE_PATTERN, each) for each in codes)
+    return is_pregnancy or forbids_resuscitation(problem.resource) or _names_allergy(problem)
 
 
 def set_denials_aside(rows: Sequence[SummaryRow], chart: Sequence[SummaryEntry], *, has_gap: bool) -> None:

@@ -49,11 +49,12 @@ class StatedDate(NamedTuple):
 
 
 class SummaryEntry(NamedTuple):
-    """A resource with its title, and the hospital that holds it."""
+    """A resource with its title, and the hospital that holds it. Its visit may be ``cancelled`` or ``deleted``."""
 
     resource: Json
     title: str
     hospital: str
+    visit_cancellation: str = ""
 
     @property
     def kind(self) -> str:
@@ -96,6 +97,16 @@ class SummaryEntry(NamedTuple):
     def is_refuted(self) -> bool:
         """Whether it is an allergy or a diagnosis that was ruled out."""
         return "refuted" in self.texts("verificationStatus.coding.code")
+
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether its own status says so."""
+        return self.resource.get("status") == "cancelled"
+
+    @property
+    def is_of_cancelled_visit(self) -> bool:
+        """A deleted visit may only have been purged, so its facts count as past ones."""
+        return self.visit_cancellation == "cancelled"
 
     @property
     def holds(self) -> bool:
@@ -179,12 +190,14 @@ class RowGroup(Enum):
     CURRENT = ""
     ORDERED_ONCE = "Ordered once"
     PAST_STAY = "Ordered or given in hospital"
+    UNKNOWN_STAY = "Of a stay or visit, date unknown"
+    CANCELLED_VISIT = "From a cancelled visit"
     NOT_CURRENT = "Not current"
 
     @property
     def has_entries(self) -> bool:
         """Whether its rows are entries of their section."""
-        return self in (RowGroup.CURRENT, RowGroup.ORDERED_ONCE)
+        return self in (RowGroup.CURRENT, RowGroup.ORDERED_ONCE, RowGroup.UNKNOWN_STAY)
 
 
 @dataclass(slots=True, eq=False, kw_only=True)

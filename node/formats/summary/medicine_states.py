@@ -18,6 +18,7 @@ from node.summary_definition import (
     PROPOSED_INTENTS,
     REPORT_DAY_NOTE,
     STOPPED_STATUSES,
+    VISIT_CANCELLATION_NOTES,
     WARD_ORDER_DAYS,
 )
 
@@ -82,7 +83,8 @@ class MedicineEntry:
         self.entry = entry
         self._now_ms = now_ms
         self.status = str(entry.resource.get("status"))
-        notes = (each for each in sorted(entry.texts("note.text")) if not re.match(LOCAL_TIME_NOTE, each))
+        written = entry.texts("note.text").difference(VISIT_CANCELLATION_NOTES.values())
+        notes = (each for each in sorted(written) if not re.match(LOCAL_TIME_NOTE, each))
         self.notes = [*notes, *map(name_concept, entry.objects("statusReason"))]
 
         dosages = entry.objects("dosageInstruction", "dosage")
@@ -102,7 +104,7 @@ class MedicineEntry:
             self.stated = self.since = self.first_list.date
 
         self.is_inpatient = "inpatient" in entry.texts("category.coding.code")
-        self.stay = stay_of(entry, self.since, stays) if self.is_inpatient else None
+        self.stay = stay_of(entry, self.since, stays) if self.is_inpatient and not entry.visit_cancellation else None
         self.state = self._find_state()
         is_open = self.state in (MedicineState.CURRENT, MedicineState.SINGLE, MedicineState.PLANNED)
         self.is_listed = bool(self.first_list) and not self.is_inpatient and is_open
@@ -150,6 +152,8 @@ class MedicineEntry:
         return MedicineState.ENDED if self.end.last_ms < self._now_ms else MedicineState.CURRENT
 
     def _is_past_ward_order(self) -> bool:
+        if self.entry.visit_cancellation:
+            return True
         if self.entry.extension(DISCHARGED) is not None or (self.stay and self.stay.has_ended(self._now_ms)):
             return True
         if self.first_list and self.first_list.kind == "administered":
@@ -204,6 +208,7 @@ class MedicineEntry:
         periods = self.end.text if has_begun and len(self._periods) <= 1 else comparable(self._periods)
         names = {each.lower() for each in self.entry.texts("medicationCodeableConcept.coding.display")}
         others = [self.is_inpatient, self.state, self.status, resource.get("modifierExtension")]
+        others.append(self.entry.visit_cancellation)
         product = self.entry.objects("contained.form", "contained.ingredient")
         return (
             frozenset({self.entry.title.lower(), *names}),

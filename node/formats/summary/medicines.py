@@ -78,7 +78,7 @@ def _build_row(same: Sequence[MedicineEntry], comparison: "_MedicineComparison")
             row.supply = [*describe_orders(row.entries)]
         comparison.annotate(row, same)
     elif newest.state is MedicineState.WARD:
-        row.group = RowGroup.PAST_STAY
+        row.group = RowGroup.CANCELLED_VISIT if newest.entry.is_of_cancelled_visit else RowGroup.PAST_STAY
         row.remarks = [f"During {format_stay(newest.stay)}"] if newest.stay else []
     elif comparison.is_listed_again(newest):
         row.set_aside(MedicineState.REPLACED.value)

@@ -9,6 +9,7 @@ from typing import Any
 from node.formats.fhir.elements import R4_TYPES, values_at
 from node.formats.summary.entries import Json, RowGroup, SummaryEntry, SummaryRow, name_concept
 from node.formats.text_extraction import from_base64
+from node.summary_definition import VISIT_CANCELLATION_NOTES
 
 _COLUMNS = ("Entry", "Details", "Status", "Date", "Hospital")
 _DETAILS = (
@@ -116,6 +117,8 @@ def _format_cells(row: SummaryRow, ambiguous_titles: Collection[str]) -> tuple[s
 def _format_details(row: SummaryRow, date: str) -> Iterator[str]:
     entry = row.entries[0]
     yield from (f"Check: {warning}" for warning in row.warnings)
+    visit_note = VISIT_CANCELLATION_NOTES.get(entry.visit_cancellation, "")
+    yield "" if visit_note in entry.texts("note.text") else visit_note
     yield from row.remarks
     yield "; ".join(map(_format_dosage, entry.objects("dosageInstruction", "dosage")))
     yield from row.supply
@@ -200,6 +203,8 @@ def _format_dosage(element: Any) -> str:
         if name in _DOSAGE_GROUPS:
             # Several entries state one dose in several ways. They never add up.
             parts.append(", also stated as ".join(map(_format_dosage, values_at(element, name))))
+        elif name == "boundsDuration":
+            parts.append(f"for {_format_values(element, name) or '(see the entry)'}")
         elif element[name] is True:
             parts.append(label)
         else:

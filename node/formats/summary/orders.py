@@ -25,14 +25,13 @@ def describe_orders(same: Sequence[SummaryEntry]) -> Iterator[str]:
 
 def _find_course_end(entry: SummaryEntry) -> str:
     """Return the day on which a stated duration is over; empty if refills or further steps may follow."""
+    marks = (each for each in entry.objects("extension") if each.get("url") == COURSE_DURATION)
     durations = entry.objects("dosageInstruction.timing.repeat.boundsDuration")
-    durations += (
-        each.get("valueDuration", {}) for each in entry.objects("extension") if each.get("url") == COURSE_DURATION
-    )
+    durations += (each.get("valueDuration", {}) for each in marks)
     if len(entry.objects("dosageInstruction")) != 1 or entry.texts(_REFILLS) - {"0"}:
         return ""
     start = StatedDate.read(entry.resource, "dosageInstruction.timing.repeat.boundsPeriod", "authoredOn")
-    match durations:
+    match durations[:1]:
         case [{"value": int() | float() | Decimal() as count} as duration] if "comparator" not in duration:
             days = count * DAYS_PER_UNIT.get(str(duration.get("code") or duration.get("unit")).lower(), 0)
             with suppress(ValueError, OverflowError):  # A start without a day, or an absurd duration, gives no end.

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Hashable, Iterator, Sequence
+from math import inf
 from typing import Any
 
 from node.formats.fhir.elements import values_at
@@ -30,7 +31,7 @@ def merge_repeats(entries: Sequence[SummaryEntry]) -> list[SummaryRow]:
     known: dict[Hashable, SummaryRow] = {}
     places = locate_report_lines(entries)
     for entry in sorted(entries, key=_detail, reverse=True):
-        content = _content_of(entry), places.get(entry.reference)
+        content = _content_of(entry), places.get(entry.reference), entry.visit_cancellation
         date = entry.date if entry.kind in _EVENT_TYPES else StatedDate()
         may_repeat = entry.kind in _LASTING_TYPES or bool(date.text)
         row = known.get((content, date.first_ms if "T" in date.text else date.day))
@@ -55,10 +56,12 @@ def redirect_reports(entries: Sequence[SummaryEntry]) -> Iterator[SummaryEntry]:
         yield entry._replace(resource=entry.resource | redirected)
 
 
-def _detail(entry: SummaryEntry) -> tuple[bool, ...]:
+def _detail(entry: SummaryEntry) -> tuple[float, ...]:
     has = entry.resource.__contains__
     is_corrected = entry.resource.get("status") in ("corrected", "amended")
     return (
+        entry.kind == "Condition" and has("clinicalStatus"),
+        -onset.first_ms if (onset := _onset_of(entry)).text else -inf,
         has("interpretation"),
         "T" in entry.date.text,
         has("note"),
@@ -68,7 +71,13 @@ def _detail(entry: SummaryEntry) -> tuple[bool, ...]:
     )
 
 
+def _onset_of(entry: SummaryEntry) -> StatedDate:
+    return StatedDate.read(entry.resource, "onset[x]") if entry.kind == "Condition" else StatedDate()
+
+
 def _adds_nothing(entry: SummaryEntry, first: SummaryEntry) -> bool:
+    if _onset_of(entry).text and not _onset_of(first).text:
+        return False
     flags = ("interpretation.coding.code",) if entry.texts("interpretation.coding.code") else ("interpretation.text",)
     return entry.texts(*flags, "note.text") <= first.texts(*flags, "note.text")
 

@@ -2,16 +2,18 @@
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from math import inf
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from node.formats.fhir.elements import make_codeable_concept, values_at
-from node.formats.fhir.extensions import CONTRADICTION, DISPUTED_VALUE, RANK
+from node.formats.fhir.extensions import CONTRADICTION, DISPUTED_VALUE, OMITTED, RANK
 from node.formats.fhir.relevance import clinical_relevance_of
-from node.formats.summary.conflicts import is_over, mark_conflicts, set_denials_aside
+from node.formats.summary.cancellations import find_results_of_cancelled_reports, with_visit_cancellations
+from node.formats.summary.conflicts import is_over, is_warning, mark_conflicts, set_denials_aside
 from node.formats.summary.entries import Json, RowGroup, SummaryEntry, SummaryRow, name_concept
 from node.formats.summary.medicines import build_medicine_rows, describe_missing_list
 from node.formats.summary.narrative import build_narrative, format_excerpt, format_rows
 from node.formats.summary.outdated import find_replaced_results, without_outdated_stays, without_repeated_stays
+from node.formats.summary.ranges import describe_deviation
 from node.formats.summary.repeats import LOINC, merge_repeats
 from node.formats.summary.reports import arrange_reports, find_late_results
 from node.formats.summary.stays import stays_in
@@ -97,7 +99,7 @@ def build_sections(
     ``notices`` say, by resource type, what a section may lack. Some records of the types in ``unread`` were refused,
     and the types in ``incomplete`` have a gap of any kind.
     """
-    entries = without_repeated_stays(without_outdated_stays(entries))
+    entries = without_repeated_stays(without_outdated_stays([*with_visit_cancellations(entries)]))
     problems = _sort_problems(entries, now_ms)
     for section in _SECTIONS:
         kinds = section.kinds
@@ -130,16 +132,25 @@ def _add_custodian_warnings(rows: Sequence[SummaryRow]) -> None:
 
 
 def _sort_problems(chart: Sequence[SummaryEntry], now_ms: int) -> dict[_IpsSection, list[SummaryRow]]:
-    encounters = (each for each in chart if each.kind == "Encounter" and "planned" not in each.texts("status"))
-    visits = [each for each in encounters if each.has_ended(now_ms) or not (each.is_stay or each.goes_on)]
+    encounters = [each for each in chart if each.kind == "Encounter"]
+    begun = (each for each in encounters if not each.texts("status") & {"planned", "cancelled"})
+    past_visits = [each for each in begun if each.has_ended(now_ms) or not (each.is_stay or each.goes_on)]
     sections: dict[_IpsSection, list[SummaryRow]] = {_PROBLEMS: [], _STAY_DIAGNOSES: [], _PAST_PROBLEMS: []}
     for row in _build_rows(_diagnoses_in(chart), chart, now_ms):
-        if is_over(row.entries[0], now_ms):
+        first = row.entries[0]
+        origins = {_find_origin(each, encounters, past_visits) for each in row.entries}
+        if is_over(first, now_ms):
             sections[_PAST_PROBLEMS].append(row)
-        elif all(_is_only_of_visit(each, visits) for each in row.entries):
+        elif "past" in origins and "current" not in origins:
             sections[_STAY_DIAGNOSES].append(row)
-        else:
+        elif "current" in origins or is_warning(first) or not row.group.has_entries:
             sections[_PROBLEMS].append(row)
+        elif "cancelled" in origins:
+            row.group = RowGroup.CANCELLED_VISIT
+            sections[_PROBLEMS].append(row)
+        else:
+            row.group = RowGroup.UNKNOWN_STAY
+            sections[_STAY_DIAGNOSES].append(row)
     return sections
 
 
@@ -162,11 +173,20 @@ def _build_rows(own: Sequence[SummaryEntry], chart: Sequence[SummaryEntry], now_
     diagnoses = [each for each in _diagnoses_in(chart) if each.holds]
     replaced = {*find_replaced_results(own)}
     late = {*find_late_results(own, stays_in(chart))}
+    of_cancelled_reports = find_results_of_cancelled_reports(own)
     for row in rows:
         first = row.entries[0]
         references = {each.reference for each in row.entries}
         if not first.holds:
             row.group = RowGroup.NOT_CURRENT
+        if first.kind == "Procedure" and first.is_of_cancelled_visit:
+            row.group = RowGroup.CANCELLED_VISIT
+        if first.kind in ("Observation", "DiagnosticReport") and first.is_cancelled:
+            row.set_aside("Cancelled")
+        elif deviation := describe_deviation(first):
+            row.remarks.append(deviation)
+        if references & of_cancelled_reports and not first.is_cancelled:
+            row.remarks.append("Its report is cancelled")
         if references <= replaced:
             row.set_aside("Replaced by the final report")
         if references & late:
@@ -201,19 +221,36 @@ def _name_disposition(concept: Json) -> str:
 
 def _name_diagnosis(entry: SummaryEntry) -> str:
     statuses = entry.texts("verificationStatus.coding.code")
+    doubts = []
     if statuses & {"unconfirmed", "differential"}:
-        return f"{entry.title} (suspected, not confirmed)"
-    return f"{entry.title} (provisional)" if "provisional" in statuses else entry.title
+        doubts.append("suspected, not confirmed")
+    elif "provisional" in statuses:
+        doubts.append("provisional")
+    if entry.extension(OMITTED) is not None:
+        doubts.append("no longer listed")
+    return f"{entry.title} ({', '.join(doubts)})" if doubts else entry.title
 
 
-def _is_only_of_visit(diagnosis: SummaryEntry, past_visits: Sequence[SummaryEntry]) -> bool:
-    """Tell whether nobody says if a diagnosis goes on after its stay or visit: it may be a sepsis, or a diabetes."""
-    if "encounter-diagnosis" not in diagnosis.texts("category.coding.code"):
-        return False
+def _find_origin(
+    diagnosis: SummaryEntry, encounters: Sequence[SummaryEntry], past_visits: Sequence[SummaryEntry]
+) -> Literal["current", "past", "unknown", "cancelled"]:
+    """Tell of which visit a diagnosis is, if nobody says whether it goes on: it may be a sepsis, or a diabetes.
+
+    A visit that is hidden from the reader counts like one that was never sent, or the summary would reveal it.
+    """
+    categories = diagnosis.texts("category.coding.code")
+    if "encounter-diagnosis" not in categories:
+        return "current"
+    if diagnosis.is_of_cancelled_visit and "problem-list-item" not in categories:
+        return "cancelled"
+    if diagnosis.texts("clinicalStatus.coding.code"):
+        return "current"
     # A document names its earlier visits only in words.
     is_in_words = any(each.keys() == {"display"} for each in diagnosis.objects("encounter"))
-    is_past = is_in_words or any(map(diagnosis.names_stay, past_visits))
-    return is_past and not diagnosis.texts("clinicalStatus.coding.code")
+    if is_in_words or any(map(diagnosis.names_stay, past_visits)):
+        return "past"
+    has_visit = diagnosis.objects("encounter") or diagnosis.visit_cancellation
+    return "unknown" if has_visit and not any(map(diagnosis.names_stay, encounters)) else "current"
 
 
 def _excerpts_of(section: _IpsSection, entries: Sequence[SummaryEntry]) -> list[SummaryEntry]:

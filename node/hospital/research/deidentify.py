@@ -34,9 +34,10 @@ from caretrace.clinical.extracts import (
 from caretrace.protocol.study import Dates
 from node.formats.analysis.classification import is_entered_in_error
 from node.formats.fhir.elements import FhirError, parse_span_ms, type_definition_of, values_at
-from node.formats.fhir.extensions import DISPUTED_VALUE
+from node.formats.fhir.extensions import DISPUTED_VALUE, VISIT_CANCELLED
 from node.formats.fhir.file_formats import convert_to_r4, read_file_as_resource
 from node.formats.fhir.mrn import Mrn
+from node.formats.hl7v2.visit_events import VisitEvent
 from node.hospital.research.units import PER_YEAR, UCUM, strip_ucum_annotations, to_ucum
 
 LocalCodes = Mapping[tuple[str, str], str]
@@ -144,6 +145,9 @@ class Deidentifier:
             return None
         if is_entered_in_error(source):
             self.left_out["records that were entered in error"] += 1
+            return None
+        if {"url": VISIT_CANCELLED, "valueCode": VisitEvent.CANCELLED} in values_at_paths(source, "extension"):
+            self.left_out["records of a cancelled visit"] += 1
             return None
         if source.get("focus"):
             self.left_out["results about somebody or something else, such as a donor"] += 1

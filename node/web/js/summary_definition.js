@@ -40,3 +40,5 @@ export const DISPOSITION_CODE = "55128-3";
 export const DISPOSITION_SYSTEMS = ["http://terminology.hl7.org/CodeSystem/discharge-disposition", "http://hl7.org/fhir/discharge-disposition"];
 export const DAYS_PER_UNIT = {"d": 1, "day": 1, "days": 1, "w": 7, "wk": 7, "week": 7, "weeks": 7};
 export const ORDERS_NAMED_MAX = 5;
+export const VISIT_CANCELLATION_NOTES = {"cancelled": "Visit cancelled.", "deleted": "Visit deleted by the sender."};
+export const PREGNANCY_CODE_PATTERN = "^(77386006|72892002|47200007|LA15173-0|Z3[34A]|O09)";

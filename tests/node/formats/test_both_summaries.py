@@ -1,4 +1,4 @@
-"""The pages and ``$summary`` agree on what is current, and on what has a warning. Each seed is a pair of entries."""
+"""The pages and ``$summary`` agree on what is current, and on its warnings and remarks. Each seed is two entries."""
 
 import json
 import re
@@ -8,10 +8,12 @@ from random import Random
 import pytest
 
 from node.formats.analysis.identity_keys import title_of
+from node.formats.conversion.cancellations import mark_visit_cancelled
 from node.formats.conversion.datatypes import Hl7Time, build_extension
 from node.formats.conversion.originals import convert_cda_or_hl7v2, encode_resource
 from node.formats.fhir.extensions import (
     CONTRADICTION,
+    COURSE_DURATION,
     DERIVED_SYSTEM,
     DISCHARGED,
     DISPUTED_VALUE,
@@ -21,15 +23,16 @@ from node.formats.fhir.extensions import (
     RANK,
     SENDER_SYSTEM,
 )
+from node.formats.hl7v2.visit_events import VisitEvent
 from node.formats.summary.entries import SummaryEntry
 from node.formats.summary.sections import build_sections
-from node.summary_definition import LIST_SECTIONS
 from tests.support.clinical_files import hl7_message
 from tests.support.summaries import SECTION_CODES, narrative_rows, summarise_in_pages
 
 NOW = "2026-12-26T10:00:00Z"
 NOW_MS = int(datetime.fromisoformat(NOW).timestamp() * 1000)
 DATES = ("2024-03-01", "2026-09-01", "2026-12-12", "2026-12-12T09:00:00Z", "2026-12-20")
+ONSET = "2023-05-01"
 VISIT = {"identifier": {"value": "V1"}}
 DERIVED = {"tag": [{"system": DERIVED_SYSTEM, "code": "hl7v2"}]}
 STAY = {
@@ -108,9 +111,25 @@ DOSAGES = (
     {"timing": {"repeat": {"period": 1, "periodUnit": "d", "boundsPeriod": {"end": "2026-12-15"}}}},
     {"timing": {"repeat": {"period": 12, "periodUnit": "h", "boundsPeriod": {"end": "2027-02-01"}}}},
     {"timing": {"repeat": {"count": 1}}},
+    {"text": "500 mg", "timing": {"repeat": {"boundsDuration": {"value": 7, "code": "d"}}}},
     {"timing": {"code": {"text": "Once"}}, "asNeededBoolean": True},
 )
 CONTRADICTED = {"url": CONTRADICTION, "valueCode": "status"}
+A_WEEKS_COURSE = {"url": COURSE_DURATION, "valueDuration": {"value": 7, "code": "d"}}
+RANGES = (
+    {"low": {"value": 3.5, "unit": "mmol/L"}, "high": {"value": 5.1, "unit": "mmol/L"}},
+    {"high": {"value": 5.1}},
+    {"low": {"value": 14, "unit": "mg/dL"}, "high": {"value": 20, "unit": "mg/dL"}},
+    {"high": {"value": 6}, "text": "critical"},
+    *named("3.5-5.1", "<5.1", ">=3.5", "see comment"),
+)
+STAYS = (
+    *[STAY] * 4,
+    STAY | {"status": "in-progress", "period": {"start": "2026-12-10"}},
+    STAY | {"status": "cancelled"},
+    STAY | {"status": "planned", "period": {"start": "2027-01-10"}},
+    STAY | {"identifier": [{"value": "V2"}]},
+)
 
 
 def some_of(random, chance, **elements):
@@ -127,6 +146,8 @@ def draw_medicine(random, name):
     resource = medicine("", medicationCodeableConcept=name, status=status)
     if random.random() < 0.7:
         resource |= some_of(random, 0.8, authoredOn=pick(DATES), dosageInstruction=[pick(DOSAGES)])
+        resource |= some_of(random, 0.6, intent="order", encounter=VISIT)
+        resource |= some_of(random, 0.2, dispenseRequest={"numberOfRepeatsAllowed": 2}, extension=[A_WEEKS_COURSE])
         resource |= some_of(random, 0.05, doNotPerform=True, intent="proposal", reportedBoolean=True)
     else:
         resource["resourceType"] = "MedicationStatement"
@@ -150,18 +171,43 @@ def draw_allergy(random, name):
 def draw_problem(random, name):
     pick = random.choice
     status = coded(pick(("active", "active", "resolved", "inactive", "remission")))
-    resource = problem("", code=name) | some_of(random, 0.7, clinicalStatus=status, recordedDate=pick(DATES))
-    resource |= some_of(random, 0.3, category=[coded("encounter-diagnosis")], encounter=VISIT, onsetDateTime=DATES[0])
-    return resource | some_of(random, 0.15, verificationStatus=coded("refuted"), abatementDateTime=pick(DATES))
+    certainty = coded(pick(("refuted", "refuted", "provisional")))
+    resource = problem("", code=name) | some_of(random, 0.5, clinicalStatus=status, recordedDate=pick(DATES[1:]))
+    resource |= some_of(random, 0.6, category=[coded("encounter-diagnosis")], encounter=VISIT)
+    resource |= some_of(random, 0.3, onsetDateTime=ONSET, extension=[list_mark(OMITTED, "current", DATES[-1])])
+    return resource | some_of(random, 0.15, verificationStatus=certainty, abatementDateTime=pick(DATES))
+
+
+def draw_procedure(random, name):
+    resource = {"resourceType": "Procedure", "code": name, "status": random.choice(("completed", "unknown"))}
+    return resource | some_of(random, 0.7, performedDateTime=random.choice(DATES), encounter=VISIT)
+
+
+def draw_result(random, name):
+    pick = random.choice
+    value = {"value": pick((2.9, 3.5, 4.2, 5.1, 7.1)), "unit": pick(("mmol/L", "mmol/l"))}
+    value |= some_of(random, 0.15, comparator=pick("<>"))
+    status = pick(("final", "final", "preliminary", "cancelled"))
+    resource = {"resourceType": "Observation", "code": name, "status": status, "effectiveDateTime": DATES[2]}
+    resource |= some_of(random, 0.2, interpretation=[coded(pick("NH"))], issued=pick(DATES[2:]))
+    return resource | {"valueQuantity": value, "referenceRange": random.sample(RANGES, pick((1, 1, 1, 2)))}
+
+
+def maybe_of_cancelled_visit(random, resource):
+    if resource["resourceType"] in ("AllergyIntolerance", "Observation") or random.random() < 0.8:
+        return resource
+    return mark_visit_cancelled(resource, random.choice((VisitEvent.CANCELLED, VisitEvent.DELETED)))
 
 
 def draw_pair(seed):
     random = Random(seed)
-    kinds = [(draw_medicine, MEDICINES)] * 4 + [(draw_allergy, ALLERGIES), (draw_problem, PROBLEMS)]
+    kinds = [(draw_medicine, MEDICINES)] * 4 + [(draw_problem, PROBLEMS)] * 2 + [(draw_allergy, ALLERGIES)]
+    kinds += [(draw_result, [named("Potassium", "Kalium")]), (draw_procedure, [named("Stent", "Biopsy")])]
     draw, families = random.choice(kinds)
     names = random.choice(families)
     pair = [(random.choice(("North", "South")), draw(random, random.choice(names))) for _ in range(2)]
-    return [*pair, ("North", STAY)]
+    pair = [(hospital, maybe_of_cancelled_visit(random, resource)) for hospital, resource in pair]
+    return [*pair, ("North", random.choice(STAYS))]
 
 
 # --- What each summary says ---
@@ -185,33 +231,79 @@ def screens_of(charts):
     return summarise_in_pages([*map(records_of, charts)], NOW)
 
 
-def verdicts_of(section, title, hospitals, heading, has_warning):
+SECTIONS = {
+    "allergies": ["48765-2"],
+    "medicines": ["10160-0"],
+    "problems": ["11450-4", "11535-2"],
+    "procedures": ["47519-4"],
+    "results": ["30954-2"],
+}
+HEADINGS = {
+    "": "",
+    "usual": "",
+    "single": "Ordered once",
+    "pastStay": "Of a past stay",
+    "unknownStay": "Of a stay or visit, date unknown",
+    "cancelledVisit": "From a cancelled visit",
+}
+"""The groups of the pages that both summaries have, with their headings in ``$summary``."""
+REMARKS = (
+    *("course due to end", "2 orders", "visit cancelled", "visit deleted by the sender"),
+    "reported after the discharge",
+)
+DEVIATIONS = {"high": "Above its reference range", "low": "Below its reference range"}
+
+
+def verdicts_of(section, title, hospitals, verdicts, details):
     """A problem counts by its name: a line may stand for entries that are not alike enough to be one in FHIR."""
     holders = ["any"] if section == "problems" else hospitals
-    verdicts = [heading, "Check"] if has_warning else [heading]
+    verdicts = [*verdicts, *(each for each in REMARKS if each in details.lower())]
     return {(title.lower(), holder, verdict) for holder in holders for verdict in verdicts}
+
+
+def without_visits_of_current_problems(verdicts):
+    """One line of a current problem may also stand for a visit's diagnosis of that name."""
+    headings = {*HEADINGS.values()} - {""}
+    return {each for each in verdicts if not (each[-1] in headings and (each[0], "any", "") in verdicts)}
 
 
 def verdicts_of_gateway(chart):
     sections = gateway_sections(chart)
     found = set()
-    for name in LIST_SECTIONS:
-        for row in narrative_rows(sections[SECTION_CODES[name]]):
+    for name, code in ((name, code) for name, codes in SECTIONS.items() for code in codes if code in sections):
+        for row in narrative_rows(sections[code]):
             title = row.title.removeprefix("Do not give or perform: ")
-            has_warning = row.has_warning or title != row.title
-            if row.heading in ("", "Ordered once"):
-                found |= verdicts_of(name, title, row.hospitals.split(", "), row.heading, has_warning)
-    return found
+            verdicts = [row.heading or "Of a past stay" * (code == "11535-2")]
+            if name == "results":
+                verdicts += [flag for flag, text in DEVIATIONS.items() if text in row.details]
+                verdicts += ["high"] * ("H" in re.split("[;,] ", row.details))
+            else:
+                verdicts += ["Check"] * (row.has_warning or title != row.title)
+            verdicts += ["since"] * (name == "problems" and ONSET in row.date + row.details)
+            is_folded_by_age = (
+                name == "medicines" and row.heading == HEADINGS["cancelledVisit"] and row.date == DATES[0]
+            )
+            if verdicts[0] in HEADINGS.values() and not is_folded_by_age:
+                found |= verdicts_of(name, title, row.hospitals.split(", "), verdicts, row.details)
+    for stay in narrative_rows(sections["46240-8"]) if "46240-8" in sections else ():
+        found |= {("stay", each) for each in stay.details.split("; ") if each}
+    return without_visits_of_current_problems(found)
 
 
 def verdicts_of_screen(screen):
-    headings = {"": "", "single": "Ordered once"}
-    found = set()
-    for name in LIST_SECTIONS:
-        for line in screen[name]:
-            if line["group"] in headings and not line.get("isQuiet"):
-                found |= verdicts_of(name, line["title"], line["hospitals"], headings[line["group"]], line["mark"])
-    return found
+    found = {("stay", each) for each in (screen.get("lastStay") or {}).get("value", "").split("; ") if each}
+    for name in SECTIONS:
+        for line in screen.get(name, ()):
+            if line["group"] not in HEADINGS or line.get("isQuiet"):
+                continue
+            verdicts = [HEADINGS[line["group"]]]
+            if name == "results":
+                verdicts += [line["flag"]] * bool(line["flag"])
+            else:
+                verdicts += ["Check"] * bool(line["mark"])
+            verdicts += ["since"] * (name == "problems" and line["value"].endswith("1 May 2023"))
+            found |= verdicts_of(name, line["title"], line["hospitals"], verdicts, " ".join(line["notes"]))
+    return without_visits_of_current_problems(found)
 
 
 @pytest.mark.parametrize(
@@ -222,7 +314,8 @@ def test_both_summaries_judge_each_pair_alike(count, pytestconfig):
     pairs = {each: draw_pair(each) for each in (range(count) if seed is None else [seed])}
 
     differences = [
-        f"seed {seed}: screen {verdicts_of_screen(screen)}, $summary {verdicts_of_gateway(pair)}: {pair[:2]}"
+        f"seed {seed}: only the screen {verdicts_of_screen(screen) - verdicts_of_gateway(pair)}, "
+        f"only $summary {verdicts_of_gateway(pair) - verdicts_of_screen(screen)}: {pair}"
         for (seed, pair), screen in zip(pairs.items(), screens_of(pairs.values()), strict=True)
         if verdicts_of_screen(screen) != verdicts_of_gateway(pair)
     ]
@@ -388,6 +481,17 @@ COURSES = {
     "a course in version 2.3": at_north(prescribed("20261004", timing="", old_timing="1^BID^D7")),
     "a course in FHIR": at_north(medicine("Naproxen", authoredOn="2026-10-04", dosageInstruction=IN_FHIR)),
 }
+COURSES["a course that is stated twice"] = at_north(COURSES["a course in FHIR"][0][1] | {"extension": [A_WEEKS_COURSE]})
+DIAGNOSED = problem("Sepsis", category=[coded("encounter-diagnosis")], encounter=VISIT)
+DNR = DIAGNOSED | {"code": coded("Z66", "Do not resuscitate")}
+EXAMPLES |= {
+    "a stay that the reader cannot see": at_north(DIAGNOSED, DNR),
+    "a visit that the EHR has cancelled": at_north(DIAGNOSED, DNR, STAY | {"status": "cancelled"}),
+    "a diagnosis in a message and in a letter": at_north(
+        STAY, DIAGNOSED, problem("Sepsis", clinicalStatus=coded("active"), onsetDateTime=DATES[0])
+    ),
+    "a report that the EHR has cancelled": report("a", ["S. aureus"], status="cancelled"),
+}
 BY_ANOTHER_FEED = {"meta": {"tag": [{"system": SENDER_SYSTEM, "code": "pharmacy"}]}}
 EXAMPLES |= COURSES | {
     "a course with refills": at_north(prescribed("20261003", "14|TAB|2", A_WEEK)),
@@ -545,6 +649,38 @@ def test_the_diagnosis_of_a_visit_is_no_current_problem(screens, name):
 def test_a_diagnosis_that_may_be_todays_is_a_current_problem(screens, name):
     assert [line["group"] for line in screens[name]["problems"]] == [""]
     assert [row.title for row in rows_of(name, "problems")] == ["Check-up"]
+
+
+@pytest.mark.parametrize(
+    ("name", "group", "code"),
+    [
+        ("a stay that the reader cannot see", "unknownStay", "11535-2"),
+        ("a visit that the EHR has cancelled", "cancelledVisit", "11450-4"),
+    ],
+)
+def test_a_diagnosis_without_its_stay_is_in_sight_but_only_a_warning_is_current(screens, name, group, code):
+    sections = gateway_sections(EXAMPLES[name])
+
+    assert [(line["title"], line["group"]) for line in screens[name]["problems"]] == [
+        ("Do not resuscitate", ""),
+        ("Sepsis", group),
+    ]
+    assert sections["11450-4"]["entry"] == [{"reference": "Condition/1"}]
+    assert narrative_rows(sections[code])[-1][:2] == (HEADINGS[group], "Sepsis")
+
+
+def test_a_diagnosis_that_a_message_repeats_keeps_the_status_and_the_onset_of_its_letter(screens):
+    name = "a diagnosis in a message and in a letter"
+
+    assert [(line["group"], line["value"]) for line in screens[name]["problems"]] == [("", "since 1 Mar 2024")]
+    assert [(row.status, row.date) for row in rows_of(name, "problems")] == [("active", DATES[0])]
+
+
+def test_a_result_says_that_its_report_is_cancelled(screens):
+    name = "a report that the EHR has cancelled"
+
+    assert "its report is cancelled" in screens[name]["results"][0]["stressed"]
+    assert rows_of(name, "results")[0].details == "Its report is cancelled; S. aureus"
 
 
 def test_a_stay_has_its_diagnoses_in_the_senders_order(screens):

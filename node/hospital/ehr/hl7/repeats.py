@@ -53,6 +53,9 @@ def statements_in(message: bytes, conversion: Conversion, mrn: str, visit: str) 
     for fact in conversion.facts:
         if fact.type in ("Encounter", "Condition") or is_disposition(fact):
             from_visit.setdefault(fact.type, []).append(encode_resource((fact.key, fact.stage, fact.resource)))
+        if fact.visit_event:
+            # An admission restores a cancelled visit, although an update has said the same of its stay.
+            from_visit["event"] = [fact.visit_event.encode()]
     contents = {
         repr((conversion.sender, kind, "" if kind == "AllergyIntolerance" else visit)): repr((mrn, said))
         for kind, said in (from_visit | segments).items()

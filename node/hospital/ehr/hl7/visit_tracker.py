@@ -10,11 +10,12 @@ from msgspec.structs import replace
 
 from node.formats.fhir.privacy_choices import OPT_OUT
 from node.formats.hl7v2.events import Hl7Event, Hl7Patient
+from node.formats.hl7v2.visit_events import CANCELLED_DISCHARGE
 from node.hospital.ehr.fhir.sync import ChartSynchroniser
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.ehr.stays.history import VisitHistory, VisitHistoryStore
 from node.hospital.ehr.stays.rules import DAY_S, Situation, care_periods, find_open_stays
-from node.hospital.ehr.stays.statements import CANCELLED_DISCHARGE, VISIT_MOVES, read_visit_statement
+from node.hospital.ehr.stays.statements import VISIT_MOVES, read_visit_statement
 from node.hospital.ehr.stays.visits import Evidence, Visit, apply_statement
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread

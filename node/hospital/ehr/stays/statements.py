@@ -4,23 +4,28 @@ from datetime import datetime
 from zoneinfo import ZoneInfo
 
 from node.formats.hl7v2.events import Hl7Event
+from node.formats.hl7v2.visit_events import (
+    ARRIVALS,
+    CANCELLATIONS,
+    CANCELLED_DISCHARGE,
+    CLASS_CHANGES,
+    DISCHARGE,
+    PLANS,
+    VisitEvent,
+)
 from node.hospital.ehr.stays.visits import ZONES_S, Evidence, Visit, VisitState
 
-ADMISSIONS = ("A01", "A04", "A06", "A07", "A13")
-"""Admitted, registered for a visit, changed between inpatient and outpatient, or the discharge was cancelled."""
-DISCHARGES = ("A03", "A11", "A23")
-"""Discharged, or the visit was cancelled or deleted."""
+ADMISSIONS = (*ARRIVALS, *CLASS_CHANGES, CANCELLED_DISCHARGE)
+_CANCELLED_PLANS = [code for code, event in CANCELLATIONS.items() if event is VisitEvent.PLAN_CANCELLED]
+_CANCELLED_VISITS = [code for code in CANCELLATIONS if code not in _CANCELLED_PLANS]
+DISCHARGES = (DISCHARGE, *_CANCELLED_VISITS)
 VISIT_MOVES = ("A44", "A45")
-CANCELLED_DISCHARGE = "A13"
 _STATES: dict[str, tuple[VisitState, Evidence]] = {
     **dict.fromkeys(ADMISSIONS, ("open", Evidence.VISIT_EVENT)),
-    "A03": ("ended", Evidence.VISIT_EVENT),
-    "A11": ("cancelled", Evidence.VISIT_EVENT),
-    "A23": ("cancelled", Evidence.VISIT_EVENT),
-    "A05": ("planned", Evidence.PLANNING_EVENT),
-    "A14": ("planned", Evidence.PLANNING_EVENT),
-    "A27": ("cancelled", Evidence.PLANNING_EVENT),
-    "A38": ("cancelled", Evidence.PLANNING_EVENT),
+    DISCHARGE: ("ended", Evidence.VISIT_EVENT),
+    **dict.fromkeys(_CANCELLED_VISITS, ("cancelled", Evidence.VISIT_EVENT)),
+    **dict.fromkeys(PLANS, ("planned", Evidence.PLANNING_EVENT)),
+    **dict.fromkeys(_CANCELLED_PLANS, ("cancelled", Evidence.PLANNING_EVENT)),
 }
 _WITHOUT_REAL_DISCHARGE_TIME = (CANCELLED_DISCHARGE, "A16", "A25")
 """Their PV1-45 is that of a cancelled or a pending discharge."""

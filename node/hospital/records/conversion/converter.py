@@ -109,8 +109,8 @@ class RecordConverter:
                 waiting += await self._convert_one(entry.patient, each, cache) - {*waiting}
                 if cache.outdates_earlier_plans:
                     outdated = waiting[:place]
-            # These were planned with the facts of a document that they replace, or with an earlier release's events,
-            # in which a stop looks like a prescription.
+            # These were planned with the facts of a document that they replace, with a cancellation whose effect has
+            # changed since, or with an earlier release's events, in which a stop looks like a prescription.
             for each in outdated:
                 cache = ConversionCache(None, self._components.held.conversion_settings)
                 await self._convert_one(entry.patient, each, cache)

@@ -8,6 +8,7 @@ from node.formats.conversion.facts import UNKNOWN_ORDER, Conversion
 from node.formats.conversion.retractions import replay_retractions
 from node.hospital.records.conversion.plan import ConversionPlan
 from node.hospital.records.conversion.planning.addenda import enter_addenda
+from node.hospital.records.conversion.planning.cancelled_orders import enter_lab_orders, mark_cancelled_results
 from node.hospital.records.conversion.planning.consequences import mark_originals, reconcile
 from node.hospital.records.conversion.planning.excerpts import convert_quoting_originals_again, retire_outdated_excerpts
 from node.hospital.records.conversion.planning.fhir_allergies import convert_fhir_allergy
@@ -19,6 +20,7 @@ from node.hospital.records.conversion.planning.restating import restate_orders, 
 from node.hospital.records.conversion.planning.statements import enter_conversion
 from node.hospital.records.conversion.planning.superseded import limit_superseded, mark_superseded_allergies
 from node.hospital.records.conversion.planning.topics import classify_undelivered, find_stated_topics
+from node.hospital.records.conversion.planning.visits import enter_visits, mark_dependents
 from node.hospital.records.conversion.planning.workspace import PlanningWorkspace
 from node.hospital.records.ingest.request import EHR_SYSTEM
 from node.hospital.records.store.derivation_rules import resolve_fact_statements
@@ -53,12 +55,16 @@ def plan_conversion(workspace: PlanningWorkspace) -> ConversionPlan | None:
     conversions = limit_superseded(workspace, conversions)
     scope = workspace.scope_of(system)
     conversions = replay_retractions(conversions, row.retractions, scope)
+    conversions = enter_visits(workspace, conversions)
+    conversions = enter_lab_orders(workspace, conversions, scope)
     enter_orders(workspace, conversions, scope)
     named = [(each, name_facts(workspace, each, scope)) for each in conversions]
     enter_lists(workspace, named, scope)
     mark_superseded_allergies(workspace, conversions)
     enter_addenda(workspace, named, scope)
+    mark_dependents(workspace, conversions)
     for conversion, names in named:
+        mark_cancelled_results(workspace, conversion, names, scope)
         enter_conversion(workspace, conversion, names, scope)
         row.gaps += sorted({*conversion.gaps} - {UNKNOWN_ORDER})
         row.copied_gaps |= conversion.copied_gaps

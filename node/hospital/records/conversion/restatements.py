@@ -3,8 +3,9 @@
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
+from node.formats.conversion.cancellations import add_cancellation_comment
 from node.formats.conversion.changed_results import mark_changed, mark_disputed
-from node.formats.conversion.facts import ClinicalFact, Conversion, Json
+from node.formats.conversion.facts import ClinicalFact, Conversion, Json, LabOrder
 from node.formats.conversion.hl7_prescriptions import apply_halt, apply_order_date
 from node.hospital.records.conversion.order_status import decode_order_event, digest_order_numbers
 from node.hospital.records.store.derivation_rules import FactResolution, SourceFactStatement
@@ -56,6 +57,22 @@ def _find_stated(
         if fact and (fact.issued_s or message.issued_s, message.sent_s) == (statement.issued_s, statement.sent_s):
             return message, fact
     return None
+
+
+def restate_cancelled_result(
+    result: Json, order: LabOrder, cancellation: SourceFactStatement, read: QuotableReader
+) -> Restatement:
+    """Give a result, a report or a file the comment of the message that has cancelled its order."""
+    for message, _ in read(cancellation.original):
+        for other in message.lab_orders:
+            times = (other.issued_s or message.issued_s, message.sent_s)
+            is_its_order = other.cancellation and (other.key, other.specimen) == (order.key, cancellation.specimen)
+            if is_its_order and times == (cancellation.issued_s, cancellation.sent_s):
+                if not other.comment:
+                    return Restatement(result)
+                topics = message.topics.union(*(each.topics for each in other.facts))
+                return Restatement(add_cancellation_comment(result, other.comment), (cancellation.original,), topics)
+    return Restatement(add_cancellation_comment(result, _NOT_SHARED))
 
 
 def restate_order_date(

@@ -10,6 +10,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.records.conversion.converter import RecordConverter
 from node.hospital.records.conversion.order_status import digest_order_numbers
 from node.hospital.records.conversion.plan import UNREADABLE, digest_sender, fact_id_scope
+from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.request import IMPORT, IngestComponents
 from node.hospital.records.store.derivation_rules import resolve_fact_statements
 from node.hospital.records.store.derivation_table import (
@@ -36,7 +37,7 @@ class FactRetractor:
             with suppress(*UNREADABLE):  # It states no fact, and the conversion worker reports its damage.
                 await converter.convert(original)
         async with self._components.patient_locks.converting(chart):
-            originals = await in_thread(self._store_retractions, withheld, fact_id_scope(chart, IMPORT))
+            originals = await in_thread(self._store_retractions, withheld, chart)
         for original in originals:
             await converter.convert(original)
 
@@ -52,10 +53,11 @@ class FactRetractor:
                     unconverted.append(version)
         return unconverted[::-1]
 
-    def _store_retractions(self, withheld: Conversion, scope: str) -> list[bytes]:
+    def _store_retractions(self, withheld: Conversion, chart: bytes) -> list[bytes]:
         """Return the originals that have some, also if an interrupted attempt has stored them."""
         originals = list[bytes]()
-        for version in sorted({*self._find_candidates(withheld, scope)}):
+        scope = fact_id_scope(chart, IMPORT)
+        for version in sorted({*self._find_candidates(withheld, scope), *self._find_results(chart, withheld)}):
             first = load_versions(self._components.ledger.state, version)[0]
             row = self._table.find_original(first)
             if row is None or not (found := {*self._find_retractions(version, withheld, scope)}):
@@ -74,6 +76,14 @@ class FactRetractor:
         for number in {number for each in events for number in (each.placer, each.filler) if number}:
             if history := self._table.find_history(ORDER_HISTORY + number):
                 yield from (each.original for each in history.statements if each.is_current)
+
+    def _find_results(self, chart: bytes, withheld: Conversion) -> Iterator[bytes]:
+        """Yield the versions of the originals that state a result of one of a message's cancelled orders."""
+        for order in (each for each in withheld.lab_orders if each.cancellation):
+            records = IngestRecordLookup(self._components.fact_store, chart)
+            for record in records.numbered("Observation", order.key[0]):
+                name = self._table.name_of(records.ids(record)[-1])
+                yield from filter(None, [self._original_of(name)])
 
     def _original_of(self, fact: str) -> bytes | None:
         """Return the version that states a fact's newest content, unless it is erased."""

@@ -5,7 +5,7 @@ from functools import cached_property, lru_cache
 
 from caretrace.protocol.codes import HIDDEN_LABEL
 from caretrace.protocol.ids import IdKind
-from node.formats.analysis.identity_keys import DeduplicationKeys, to_relative_reference
+from node.formats.analysis.identity_keys import DeduplicationKeys, format_identifier_queries, to_relative_reference
 from node.formats.analysis.sensitive_topics import GENETICS
 from node.hospital.records.ingest.classification import RecordLabels, RuledOutLabelStore
 from node.hospital.records.ingest.fact_store import DeduplicationFactStore
@@ -134,6 +134,11 @@ class IngestRecordLookup:
         found = found if "?identifier=" in name else found[::-1]
         found.sort(key=lambda each: (each.is_erased, all(one.system != system for one in each.addresses)))
         return found[0].record if found else ""
+
+    def numbered(self, kind: str, number: str) -> set[str]:
+        """Return the stored records of a type that have an order's or a visit's number."""
+        names = format_identifier_queries(kind, [{"value": number}])
+        return {each for name in names for each in self.stored.records(("name", self.digest(name)))}
 
     def topics(self, record: str) -> RecordLabels:
         """Return the labels of a record's newest registered version, and the category ``genetics``."""

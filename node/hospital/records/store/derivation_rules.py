@@ -19,6 +19,8 @@ class SourceFactStatement(msgspec.Struct, frozen=True, array_like=True, kw_only=
         lines: the digests of a result's lines of text.
         quoted: the other originals from which its content repeats something, such as an earlier value.
         bare_content: the digest of the resource without its "Also sent", if it has that and no ``value``.
+        event: in the history of a visit or a laboratory order, what its original does to that.
+        specimen: in the history of a laboratory order, the collection time.
     """
 
     original: bytes
@@ -32,6 +34,8 @@ class SourceFactStatement(msgspec.Struct, frozen=True, array_like=True, kw_only=
     lines: tuple[bytes, ...] = ()
     quoted: tuple[bytes, ...] = ()
     bare_content: str = ""
+    event: str = ""
+    specimen: str = ""
 
     @property
     def rank(self) -> tuple[int, int, int]:

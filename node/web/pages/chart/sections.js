@@ -10,6 +10,8 @@ import { COLUMNS, tablesOf } from './tables.js';
 /** @typedef {import('./contents.js').Contents} Contents */
 /** @typedef {import('./contents.js').Section} Section */
 
+const VISIT_GROUPS = ['unknownStay', 'pastStay', 'cancelledVisit'];
+
 /**
  * What keeps a section from being complete. The box above the chart says it in colour, and so do only the allergies.
  * @param {Contents} contents
@@ -93,7 +95,7 @@ export function sectionOf(contents, section) {
     hasScanned(contents, id) ? implantGaps(contents.file.here.names, contents.recalls) : omitted}`;
   if (!contents.isPlain || contents.isOnPaper || !globalThis.matchMedia?.('(max-width: 40rem)').matches) return html`<section class="panel" data-section=${id}><h2>${title}</h2>${body}</section>`;
   // On a phone, a patient's sections are a menu. What is dangerous or recalled stays in sight.
-  const count = lines.filter(({ group, isDenial }) => !['stopped', 'unlisted', 'planned', 'given', 'single', 'ward', 'admission', 'pastStay'].includes(group) && !isDenial).length;
+  const count = lines.filter(({ group, isDenial }) => !['stopped', 'unlisted', 'planned', 'given', 'single', 'ward', 'admission', 'cancelled', ...VISIT_GROUPS].includes(group) && !isDenial).length;
   const urgent = [...lines.filter(({ mark }) => mark === 'danger').map((line) => line.title), ...id === 'medicines' ? contents.recalls.recalls.map(formatRecall) : []];
   const hasQuestion = lines.some(({ group }) => group === 'unlisted');
   return html`<details class="panel group menu-item" data-section=${id} ?open=${hasQuestion}><summary><h2>${title}</h2><span class="note">${count || ''}${count && lacks.older ? '+' : ''}</span>${
@@ -101,15 +103,17 @@ export function sectionOf(contents, section) {
 }
 
 /**
- * The lines that are in no table. The diagnoses of past stays have a heading of their own.
+ * The lines that are in no table. Those that only belong to a visit have headings of their own.
  * @param {Contents} contents
  * @param {Section['lines']} lines
  * @param {string} id
  */
 function listsOf(contents, lines, id) {
-  const past = lines.filter(({ group }) => group === 'pastStay');
-  return html`${linesOf(contents, lines.filter(({ group }) => group !== 'pastStay'), id)}${
-    past.length ? html`<div data-group="pastStay"><h3>${words('chart.group.pastStay')}</h3>${linesOf(contents, past, id)}</div>` : omitted}`;
+  const groups = VISIT_GROUPS.map((name) => {
+    const same = lines.filter(({ group }) => group === name);
+    return same.length ? html`<div data-group=${name}><h3>${words(`chart.group.${name}`)}</h3>${linesOf(contents, same, id)}</div>` : omitted;
+  });
+  return html`${linesOf(contents, lines.filter(({ group }) => !VISIT_GROUPS.includes(group)), id)}${groups}`;
 }
 
 /** @type {(contents: Contents, id: string) => boolean} A patient has her scanned implants in a list of their own. */

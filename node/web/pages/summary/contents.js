@@ -19,6 +19,7 @@ import { unknownModifiers } from './modifiers.js';
  * @property {boolean} [isOutdated] A later message has corrected one of its results.
  * @property {boolean} [isPartial] Other records of its category are not open, so nothing can be counted.
  * @property {boolean} [lacksCurrent] Some of those may be current, so no lists can be compared.
+ * @property {string} [visitCancellation] Only the summary adds it, in cancellations.js.
  */
 /**
  * `modifiers` are unknown elements that may change the whole meaning. `unknown` also has those of the dosage.

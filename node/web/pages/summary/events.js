@@ -1,6 +1,7 @@
 // Stays, operations and letters as the events of a timeline, with a lane for each hospital.
 import { readable } from '../../js/fhir.js';
 import { words } from '../../words/words.js';
+import { visitWords, withVisitCancellations } from './cancellations.js';
 import { excerptOf, isMessage } from './derived.js';
 import { finder, grouped, instant, isWithdrawn, list, named, statusWords, string, unique, unknownWords } from './entries.js';
 import { reasonsOf } from './last_stay.js';
@@ -48,7 +49,7 @@ function kindOf(entry, title) {
 export function eventsOf(entries) {
   const find = finder(entries);
   /** @type {Entry[]} */
-  const distinct = withoutEnvelopes(entries);
+  const distinct = withoutEnvelopes(withVisitCancellations(entries, find));
   const happened = distinct.filter((entry) => !isWithdrawn(entry) && !NEVER_HAPPENED.includes(entry.resource.status));
   const repeats = repeatedStays(happened);
   /** @type {(stay: Entry) => string[]} The types and reasons that only its repeats have. */
@@ -65,7 +66,7 @@ export function eventsOf(entries) {
     return [{
       kind, hospital, record, title: title && title !== type ? withAddendumMark(title, resource) : words(`timeline.kind.${kind}`),
       start: instant(when) ? when : '', end: instant(end) > instant(when) ? end : '', goesOn: resource.status === 'in-progress' && !end,
-      notes: unique([...reasons, status, unknownWords([entry]), entry.details?.hasFailed ? words('chart.noFileDetails') : '']),
+      notes: unique([...reasons, visitWords(entry), status, unknownWords([entry]), entry.details?.hasFailed ? words('chart.noFileDetails') : '']),
     }];
   }).sort((a, b) => Number(!a.start) - Number(!b.start) || instant(b.start) - instant(a.start));
 }

@@ -37,7 +37,7 @@ export function withContext(entry, lists, stays, find) {
     omission: omissionOf(entry),
     sender: senderOf(entry),
   };
-  medicine.stay = isInpatient ? stayOf(medicine, stays, find) : undefined;
+  medicine.stay = isInpatient && !entry.visitCancellation ? stayOf(medicine, stays, find) : undefined;
   medicine.state = stateInContext(medicine);
   medicine.firstStated = firstList ?? dated(string(resource.dateAsserted) || entry.when, now);
   if (!firstList?.when || isInpatient || medicine.state !== 'current') return medicine;
@@ -53,7 +53,7 @@ function stateInContext(medicine) {
   if (isInpatient) {
     const isStale = !stay?.goesOn && yearsOld(medicine, now) * 365.25 > WARD_ORDER_DAYS;
     const isDischarged = stay?.isOver || extensionsOf(resource, 'discharged').length > 0;
-    if (isDischarged || isStale || firstList?.kind === 'administered') return 'ward';
+    if (isDischarged || isStale || medicine.visitCancellation || firstList?.kind === 'administered') return 'ward';
   }
   if (!['current', 'single'].includes(state)) return state;
   if (omission) return omission.isRelisted ? 'replaced' : 'omitted';

@@ -3,6 +3,7 @@ import {
   APPLICATION_SITES, PLANNED_STATUSES as PLANNED, PRODUCT_FAMILIES, PROPOSED_INTENTS as PROPOSED, REPORT_DAY_NOTE, SALTS, SECTIONS, STOPPED_STATUSES as STOPPED,
 } from '../../js/summary_definition.js';
 import { words } from '../../words/words.js';
+import { isOfCancelledVisit, visitWords, withoutVisitNote } from './cancellations.js';
 import { dated, isBefore, newestFirst, yearsOld } from './dates.js';
 import { denialLines, isDenial } from './denials.js';
 import { clinicalNotesOf, contradictsNarrative, newestLists } from './derived.js';
@@ -138,7 +139,7 @@ export function readMedicines(entries, listing, stays, find) {
       spelled: spelling([name, ...ingredients, ...codings(concept).map(({ display }) => string(display))]),
       contents: ingredients.length > 0 && name !== ingredients.join(' / ') ? words('chart.contains', { ingredients: ingredients.join(' / ') })
         : name ? codedAs(concept) : narrativeOf(entry.resource),
-      dosage: dosageOf(undated, now).text, regimen: regimenOf(undated, now), said: clinicalNotesOf(entry.resource), isDenial: state === 'current' && isDenial(concept),
+      dosage: dosageOf(undated, now).text, regimen: regimenOf(undated, now), said: withoutVisitNote(clinicalNotesOf(entry.resource)), isDenial: state === 'current' && isDenial(concept),
     }, lists, stays, find);
   });
   const sameProduct = relating(all.filter((entry) => entry.firstList && !isWithdrawn(entry)), ({ products }) => products);
@@ -166,7 +167,7 @@ export function medicines(entries, find, now) {
   const isReplaced = (entry) => entry.state === 'replaced' || (['admission', 'omitted'].includes(entry.state)
     && sameSubstance(entry).some((other) => other.lastList && other.sender === entry.sender && other.title === entry.title));
   const standing = section.without('chart.left.replaced', all.filter((each) => !each.isDenial), isReplaced, ({ title, dosage }) => unique([title, dosage]).join(', '));
-  const foldedName = ({ title, said, resource }) => unique([title, formerBanWords(resource), ...said]).join(', ');
+  const foldedName = (entry) => unique([entry.title, formerBanWords(entry.resource), visitWords(entry), ...entry.said]).join(', ');
   const recent = section.without('chart.left.ward', standing, (entry) => entry.state === 'ward' && isOver(entry, now), foldedName);
   const shown = section.without('chart.left.ended', recent, (entry) => isOver(entry, now), foldedName);
   for (const same of alike(shown, lineKey)) section.lines.push(medicineLine(same, unique(same.flatMap(related)), find, now));
@@ -177,7 +178,7 @@ export function medicines(entries, find, now) {
 function lineKey(entry) {
   const { name, record, form, contents, regimen, state, facts, said, hospital, resource, isInpatient } = entry;
   return [name.toLowerCase() || record, form, contents, regimen, state, facts.state, said, state === 'current' || hospital, isReported(resource), isInpatient, headingOf(entry),
-    state === 'single' && dueDateOf(entry)];
+    state === 'single' && dueDateOf(entry), entry.visitCancellation];
 }
 
 /** What another entry says against a current one; else empty. A hospital's own earlier stop is only history. */
@@ -237,16 +238,16 @@ function medicineLine(same, related, find, now) {
     title,
     value: entry.dosage || (state === 'forbidden' ? '' : words('chart.noDose')),
     rank: Object.keys(GROUPS).indexOf(state) + (missingFrom.length ? 0.5 : 0),
-    group: GROUPS[state],
+    group: state === 'ward' && isOfCancelledVisit(entry) ? 'cancelledVisit' : GROUPS[state],
     heading: headingOf(entry),
     isWarning: state === 'forbidden',
     isUnlisted: missingFrom.length > 0,
     mark: state === 'forbidden' ? 'danger' : doubts.length || !entry.name || isContradicted ? 'check' : '',
     // Without this word, the day of the order reads as the day of the stop.
     date: state === 'single' ? dayWords(dueDateOf(entry)) : isStop && !isDatedByStop && resource.authoredOn && words('chart.ordered', { day: dayWords(resource.authoredOn) }),
-    notes: [entry.form, entry.contents, status, ['current', 'single'].includes(state) && entry.isInpatient && words('chart.wardOrder'), isReported(resource) && words('chart.reported'),
+    notes: [visitWords(entry), entry.form, entry.contents, status, ['current', 'single'].includes(state) && entry.isInpatient && words('chart.wardOrder'), isReported(resource) && words('chart.reported'),
       ...same.map((each) => each.facts.reason), ...said, ...doubts, ...related.filter(isRoutineWardStop).map(saidBy), ...otherWordings, ...state === 'current' ? orderNotes(same) : [], age, since, prescriber],
-    stressed: [!['given', 'ward', 'single'].includes(state) && !(entry.lastList && resource.status === 'unknown') && facts.state,
+    stressed: [visitWords(entry), !['given', 'ward', 'single'].includes(state) && !(entry.lastList && resource.status === 'unknown') && facts.state,
       ...(isStop && state !== 'lapsed') || isContradicted ? said : [], ...doubts],
     folded: [prescriber, yearsOld(start, now) > RECENT_YEARS && since],
   });

@@ -1,12 +1,13 @@
 // Current problems, each under the name that its hospital wrote. Disorders come before findings and circumstances.
-import { ONGOING_STAY_STATUSES } from '../../js/summary_definition.js';
+import { ONGOING_STAY_STATUSES, PREGNANCY_CODE_PATTERN } from '../../js/summary_definition.js';
 import { words } from '../../words/words.js';
 import { namesAllergy } from './allergies.js';
+import { isOfCancelledVisit, visitWords, withoutVisitNote } from './cancellations.js';
 import { dated, isBefore, newestFirst, yearsOld } from './dates.js';
 import { denialLines, isDenial } from './denials.js';
 import { contradictsNarrative, rankOf } from './derived.js';
 import {
-  aboutOther, alike, codedAs, codes, codings, day, dayAndHospital, dayWords, endAmong, hasCode, isRefuted, line, list, named, narrativeOf, notesOf, qualifiersOf,
+  aboutOther, alike, codedAs, codes, codings, day, dayAndHospital, dayWords, endAmong, hasCode, isRefuted, isWithdrawn, line, list, named, narrativeOf, notesOf, qualifiersOf,
   rawName, refutationWords, relating, Section, specificCodes, string, TAG, unique,
 } from './entries.js';
 import { namesStay, stayClass, stayDates } from './stays.js';
@@ -14,7 +15,7 @@ import { namesStay, stayClass, stayDates } from './stays.js';
 // These two come first, because they change what is done in the next minute.
 export const forbidsResuscitation = (concept) => codes(concept).some((code) => /^(304253006|Z66)/.test(code))
   || /\b(DNA?R|DNACPR|do not (attempt )?resuscitat|keine reanimation)/i.test(named(concept));
-export const PREGNANCY = /^(77386006|72892002|47200007|LA15173-0|Z3[34A]|O09)/;
+export const PREGNANCY = new RegExp(PREGNANCY_CODE_PATTERN);
 export const PREGNANCY_YEARS = 0.85;
 
 /** Whether ICD-10's chapter or SNOMED CT's tag says that a concept is no disorder. */
@@ -46,17 +47,19 @@ const remarksOf = (entry) => unique([
   named(entry.resource.code) ? codedAs(entry.resource.code) : narrativeOf(entry.resource),
   endOf(entry) && words(`chart.${endOf(entry)}`), certaintyOf(entry), named(entry.resource.severity),
   ...list(entry.resource.stage).map((stage) => named(stage?.summary)),
-  ...qualifiersOf(entry.resource.code), ...[entry.resource.bodySite].flat().map(named), ...notesOf(entry.resource),
+  ...qualifiersOf(entry.resource.code), ...[entry.resource.bodySite].flat().map(named), visitWords(entry), ...withoutVisitNote(notesOf(entry.resource)),
   string(entry.resource.abatementString) && words('chart.endInWords', { text: string(entry.resource.abatementString) }),
 ]);
 
 export function problems(entries, stays, encounters, find, now) {
-  const visits = encounters.filter(({ resource }) => !stayClass(resource) && !['planned', ...ONGOING_STAY_STATUSES].includes(resource.status));
+  const known = encounters.filter((entry) => !isWithdrawn(entry));
+  const visits = known.filter(({ resource }) => !stayClass(resource) && !['planned', 'cancelled', ...ONGOING_STAY_STATUSES].includes(resource.status));
   const section = new Section('problems');
   const all = section.valid(entries).map((entry) => ({
     ...entry, title: named(entry.resource.code) || words('chart.unnamedProblem'), stay: stays.find((stay) => namesStay(entry, stay, find)),
     // A document names its earlier visits only in words.
     isOfVisit: Object.keys(entry.resource.encounter ?? {}).join() === 'display' || visits.some((visit) => namesStay(entry, visit, find)),
+    lacksVisit: Boolean(entry.resource.encounter || entry.visitCancellation) && !known.some((visit) => namesStay(entry, visit, find)),
   }));
   const related = relating(all, ({ resource }) => [...specificCodes(resource.code), named(resource.code).toLowerCase()]);
   const titleOf = ({ title }) => title;
@@ -80,9 +83,19 @@ function conflictWords(entry, other) {
   return aboutOther(entry, other, words(isDated ? 'chart.markedAt' : 'chart.markedUndated', { status: words(`chart.${endOf(other)}`), ...dayAndHospital(other, end) }));
 }
 
-/** Nobody says whether it goes on: it may be a sepsis, or a diabetes. */
-const isOfPastStay = ({ stay, isOfVisit, resource }) => (stay ? stay.isOver : isOfVisit) && !codes(resource.clinicalStatus).length
-  && list(resource.category).some((each) => hasCode(each, 'encounter-diagnosis'));
+/**
+ * The group of a visit's diagnosis, if nobody says whether it goes on: it may be a sepsis, or a diabetes. Empty for a current one.
+ * A visit that is hidden from the reader counts like one that was never sent, or the summary would reveal it.
+ */
+function groupOf(entry) {
+  const { stay, isOfVisit, lacksVisit, resource } = entry;
+  const hasCategory = (code) => list(resource.category).some((each) => hasCode(each, code));
+  if (!hasCategory('encounter-diagnosis')) return '';
+  if (isOfCancelledVisit(entry) && !hasCategory('problem-list-item')) return 'cancelledVisit';
+  if (codes(resource.clinicalStatus).length) return '';
+  if (stay ? stay.isOver : isOfVisit) return 'pastStay';
+  return lacksVisit ? 'unknownStay' : '';
+}
 
 function problemLine(same, related, now) {
   const [newest] = same;
@@ -98,13 +111,13 @@ function problemLine(same, related, now) {
   const undated = newest.stay ? words('chart.ofStay', { dates: stayDates(newest.stay) }) : words('chart.undated');
   const isWarning = isOrder || (isPregnancy && !isStale) || namesAllergy(newest.resource.code);
   return line(same, {
-    group: !isWarning && same.every(isOfPastStay) ? 'pastStay' : '',
+    group: isWarning ? '' : ['', 'pastStay', 'unknownStay', 'cancelledVisit'].find((group) => same.some((entry) => groupOf(entry) === group)),
     rank: isOrder ? -1 : isPregnancy && !isStale ? 0 : (same.every(({ resource }) => isFinding(resource.code)) ? 2 : 1) + (endOf(newest) || isStale ? 2 : 0),
     title: newest.title,
     position: rankOf(newest),
     // The day of an entry is not the day on which an illness began.
     value: since || recorded ? words(since ? 'chart.since' : 'chart.recorded', { day: dayWords(since || recorded) }) : undated,
-    stressed: [words('chart.suspected'), words('chart.provisional'), words('chart.resolved'), words('chart.inactive'), ...qualifiersOf(newest.resource.code), ...doubts],
+    stressed: [words('chart.suspected'), words('chart.provisional'), words('chart.resolved'), words('chart.inactive'), visitWords(newest), ...qualifiersOf(newest.resource.code), ...doubts],
     isWarning,
     isAllergy: namesAllergy(newest.resource.code),
     mark: isOrder ? 'danger' : doubts.length || contradictsNarrative(newest) ? 'check' : '',

@@ -1,5 +1,6 @@
 // Implants, operations and vaccinations.
 import { words } from '../../words/words.js';
+import { isOfCancelledVisit, visitWords, withoutVisitNote } from './cancellations.js';
 import { alike, day, grouped, line, list, named, notesOf, qualifiersOf, Section, statusWords, string } from './entries.js';
 
 // These words only decide the order of the lines, and their signs on the timeline.
@@ -20,8 +21,8 @@ function countEvents(same) {
 
 // A count from a part of the records would be too low.
 const counted = (key, same) => countEvents(same) > 1 && !same.some(({ isPartial }) => isPartial) && words(key, { count: countEvents(same) });
-const remarksOf = ({ resource }) => [resource.status === 'stopped' ? words('chart.brokenOff') : !['completed', 'active'].includes(resource.status) && statusWords(resource.status),
-  ...qualifiersOf(resource.code), ...list(resource.bodySite).map(named), ...notesOf(resource)];
+const remarksOf = ({ resource, visitCancellation }) => [resource.status === 'stopped' ? words('chart.brokenOff') : !['completed', 'active'].includes(resource.status) && statusWords(resource.status),
+  ...qualifiersOf(resource.code), ...list(resource.bodySite).map(named), visitWords({ visitCancellation }), ...withoutVisitNote(notesOf(resource))];
 
 export function devices(entries, operations, find) {
   const section = new Section('devices');
@@ -48,7 +49,10 @@ export function procedures(entries) {
   const done = section.without('chart.left.notDone', section.valid(entries), hasStatus('not-done'), nameOf);
   for (const same of alike(done, (each) => [nameOf(each), each.hospital, remarksOf(each)])) {
     const title = nameOf(same[0]);
-    section.lines.push(line(same, { rank: isOperation(title) ? 1 : isRoutine(title) ? 3 : 2, title, notes: [counted('chart.times', same), ...remarksOf(same[0])] }));
+    section.lines.push(line(same, {
+      rank: isOperation(title) ? 1 : isRoutine(title) ? 3 : 2, group: isOfCancelledVisit(same[0]) ? 'cancelledVisit' : '', title,
+      notes: [counted('chart.times', same), ...remarksOf(same[0])], stressed: [visitWords(same[0])],
+    }));
   }
   return section.done();
 }

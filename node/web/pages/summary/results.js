@@ -1,5 +1,6 @@
 // Results: a line for each one that no newer result of its test replaces. Critical ones come first, and then the newest.
 import { words } from '../../words/words.js';
+import { resultsOfCancelledReports } from './cancellations.js';
 import { isolateFinder, susceptibilityOf, withAntibiograms } from './cultures.js';
 import { dated, isBefore, newestFirst, yearsOld } from './dates.js';
 import { clinicalNotesOf, excerptOf, isDerived, isDisputed, localTimeOf, originalOf } from './derived.js';
@@ -25,7 +26,7 @@ const QUESTIONNAIRES = /^(32624|54899|56051|56799|63512|63586|67875|71802|76437|
 const CULTURE = /culture|kultur|(bacteria|fungus|microorganism|virus) identified/i;
 const SAYS_FOUND = /^(pos(itive?)?|rea(ctive)?|reaktiv|detected|nachgewiesen)\b/i;
 const SAYS_NOT_FOUND = /^(no|not|none|neg\w*|kein\w*|nicht|ohne|steril\w*|normal)\b/i;
-const RANKS = { critical: 0, undated: 1, other: 2, history: 3, usual: 4 };
+const RANKS = { critical: 0, undated: 1, other: 2, cancelled: 3, history: 4, usual: 5 };
 const VALUE_LETTERS_MAX = 40;
 const MARK_ORDER = ['danger', 'abnormal', 'check', ''];
 
@@ -94,7 +95,8 @@ const saysPregnant = ({ resource }) => codes(resource.valueCodeableConcept).some
 const seriesKey = (item) => [item.value.unit, item.value.number === undefined && item.title.toLowerCase(), item.isOwnSeries && item.value.text].join('|');
 const statusNote = ({ status }) => status && status !== 'final' && statusWords(string(status));
 const remarksOf = (item) => unique([item, ...item.repeats].flatMap((each) => each.parts ?? [each])
-  .flatMap(({ resource, sampleNotes, isLate }) => [statusNote(resource), isLate && words('chart.afterDischarge'), ...clinicalNotesOf(resource), ...sampleNotes]));
+  .flatMap(({ resource, sampleNotes, isLate, hasCancelledReport }) => [statusNote(resource), hasCancelledReport && words('chart.reportCancelled'),
+    isLate && words('chart.afterDischarge'), ...clinicalNotesOf(resource), ...sampleNotes]));
 
 /** When and where another result was taken, as seen from an item. */
 const sourceWords = (item, other) =>
@@ -215,13 +217,30 @@ const inOrder = (a, b) => (day(a.when) === day(b.when) ? 0 : newestFirst(a, b)) 
 /** An HL7 v2 report and its PDF are two records, with one original and one time. */
 const fileKey = (entry, time) => `${originalOf(entry)} ${time}`;
 
+const CANCELLED = { rank: RANKS.cancelled, group: 'cancelled' };
+const isCancelled = ({ resource }) => resource.status === 'cancelled';
+
+/** Somebody may have acted on a cancelled value, so it stays in sight. It gets no colour, and is no part of a trend. */
+function cancelledLine(entry) {
+  const { resource, when } = entry;
+  const value = measured(resource);
+  const remarks = [statusNote(resource), ...clinicalNotesOf(resource)];
+  return line([entry], {
+    ...CANCELLED, title: testName(resource.code) || words('records.result'), value: amountOf({ value }), range: judge(resource, value).range,
+    moment: when, isProse: value.text.length > VALUE_LETTERS_MAX, notes: remarks, stressed: remarks,
+  });
+}
+
 export function results(observations, reports, find, documents, stays) {
   const late = issuedAfterDischarge([...observations, ...reports], stays, find);
   const files = new Set(documents.filter((each) => isDerived(each.resource) && !excerptOf(each)).map((each) => fileKey(each, each.resource.context?.period?.start)));
   const section = new Section('results');
   const nameOf = ({ resource }) => testName(resource.code);
   const inner = [...observations.filter((entry) => !isWithdrawn(entry)), ...reports].flatMap(containedResults);
-  const performed = section.without('chart.left.cancelled', section.valid([...observations, ...inner]), ({ resource }) => resource.status === 'cancelled', nameOf);
+  const stated = section.without('chart.left.cancelled', section.valid([...observations, ...inner]), (entry) => isCancelled(entry) && !measured(entry.resource), nameOf);
+  section.lines.push(...stated.filter(isCancelled).map(cancelledLine));
+  const performed = stated.filter((entry) => !isCancelled(entry));
+  const ofCancelledReports = resultsOfCancelledReports(reports, find);
   const replaced = replacedResults(performed, reports, find);
   const standing = section.without('chart.left.replaced', performed, (entry) => replaced.has(entry), nameOf);
   const isIndex = ({ resource }) => resource.hasMember && !resource.component && !measured(resource) && !resource.interpretation && !notesOf(resource).length;
@@ -229,7 +248,9 @@ export function results(observations, reports, find, documents, stays) {
   const reportOf = new Map(reports.filter(({ resource }) => alsoSentOf(resource).length).sort(inOrderOfAge).reverse()
     .flatMap((report) => list(report.resource.result).map((each) => [find(report, each), report.resource])));
   const items = withPressures(section.without('chart.left.index', standing, isIndex, nameOf)
-    .flatMap((entry) => itemsOf({ ...entry, report: reportOf.get(entry.resource), isLate: late.has(entry.asContained ?? entry.resource) }, find, isolateOf(entry))))
+    .flatMap((entry) => itemsOf({
+      ...entry, report: reportOf.get(entry.resource), isLate: late.has(entry.asContained ?? entry.resource), hasCancelledReport: ofCancelledReports.has(entry.asContained ?? entry.resource),
+    }, find, isolateOf(entry))))
     .sort((a, b) => newestFirst(a, b) || a.record.localeCompare(b.record));
   const isUnanswered = (item) => item.isHistory && !item.hasValue && !item.flag && !clinicalNotesOf(item.resource).length;
   const written = writtenReports(items, reports, find, (item) => item.isHistory || item.pressure || isLasting(item) || saysPregnant(item));
@@ -243,7 +264,7 @@ export function results(observations, reports, find, documents, stays) {
     const ofSample = list(entry.resource.specimen).flatMap((each) => specimenNotes(find(entry, each)));
     const hasFile = status !== 'registered' && files.has(fileKey(entry, entry.resource.effectiveDateTime));
     const value = [...findings, ...ofSample].join('; ') || (isEmpty && words(hasFile ? 'chart.inDocument' : 'chart.noValue'));
-    const about = findings.some(saysCritical) ? { rank: RANKS.critical, mark: 'danger' } : { rank: RANKS.other };
+    const about = isCancelled(entry) ? CANCELLED : findings.some(saysCritical) ? { rank: RANKS.critical, mark: 'danger' } : { rank: RANKS.other };
     const stressed = late.has(entry.resource) ? [words('chart.afterDischarge')] : [];
     if (value) section.lines.push(line([entry], { ...about, moment: entry.when, title: nameOf(entry) || words('chart.report'), value, isProse: true, stressed, notes: [statusNote(entry.resource), ...stressed] }));
     else if (!list(presentedForm).length) section.leave(status === 'cancelled' ? 'chart.left.cancelled' : 'chart.left.index', entry, nameOf(entry));

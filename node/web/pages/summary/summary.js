@@ -13,6 +13,7 @@ import { LIST_SECTIONS, SECTIONS } from '../../js/summary_definition.js';
 import { words } from '../../words/words.js';
 import { alerts } from './alerts.js';
 import { allergies } from './allergies.js';
+import { withVisitCancellations } from './cancellations.js';
 import { entriesOf } from './contents.js';
 import { excerptOf, isConvertedMessage, isDerived, originalOf } from './derived.js';
 import { dayWords, finder, grouped, isWithdrawn, list, Section, string, unique } from './entries.js';
@@ -43,9 +44,10 @@ const isSource = (entry) => isConvertedMessage(entry) || Boolean(excerptOf(entry
  */
 export function summarise(records, now) {
   const others = new Section('others');
-  const all = entriesOf(records, now);
+  const stated = entriesOf(records, now);
+  const find = finder(stated);
+  const all = withVisitCancellations(stated, find);
   const of = (...types) => all.filter(({ type }) => types.includes(type));
-  const find = finder(all);
   const reports = of('DiagnosticReport');
   const inSection = (id) => of(...SECTIONS[id].types);
   const valid = all.filter((entry) => !isWithdrawn(entry));

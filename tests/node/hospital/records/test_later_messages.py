@@ -90,14 +90,18 @@ async def test_the_end_of_one_product_does_not_stop_the_other_one_of_its_order(t
 
 
 @pytest.mark.parametrize("order", [1, -1])
-async def test_a_cancelled_visit_takes_its_reason_with_it(town, order):
+async def test_a_cancelled_visit_marks_its_reason(town, order):
     visit = "PV1|1|P" + "|" * 17
     await town.ingest(at(10, "ADT^A05", f"{visit}V1", "PV2|||^Cataract"))
 
     for each in [at(11, "ADT^A05", f"{visit}V2", "PV2|||^Hip replacement"), at(12, "ADT^A38", f"{visit}V2")][::order]:
         await town.ingest(each)
 
-    assert await town.search("Condition") == ["Cataract"]
+    found, _ = await town.resources("Condition")
+    assert {each["code"]["text"]: each["note"][0]["text"] for each in found} == {
+        "Cataract": "Reason for the visit.",
+        "Hip replacement": "Visit cancelled.",
+    }
 
 
 @pytest.mark.parametrize("order", [1, pytest.param(-1, marks=pytest.mark.slow)])

@@ -10,6 +10,7 @@ from caretrace.clinical.encrypted_extracts import PatientExtracts
 from caretrace.clinical.extracts import TYPES, codes_at_paths, codes_of, to_json
 from node.formats.conversion.originals import convert_cda_or_hl7v2
 from node.formats.fhir.elements import find_validation_errors, type_definition_of
+from node.formats.fhir.extensions import VISIT_CANCELLED
 from node.hospital.research.deidentify import Deidentifier, parse_source_resource
 from node.hospital.research.private_topics import has_unclassifiable_code
 from tests.support.clinical_files import hl7_message
@@ -132,6 +133,7 @@ def test_a_date_passes_as_the_study_was_approved(dates, stated, passed):
         (result("a", code=concept(LOINC, "4548-5")), "codes that are not valid"),
         (result("a", status="entered-in-error"), "entered in error"),
         (diagnosis("a", verified="entered-in-error"), "entered in error"),
+        (diagnosis("a") | {"extension": [{"url": VISIT_CANCELLED, "valueCode": "cancelled"}]}, "a cancelled visit"),
         (result("a", focus=[{"display": "the donor"}]), "somebody or something else"),
         ({"resourceType": "DocumentReference", "status": "current"}, "a type without a view"),
     ],

@@ -348,6 +348,32 @@ async def correct_result(s: Scene) -> None:
     await _send_result(s, s.result)
 
 
+@event(when=lambda s: _has_feed(s) and s.result, weight=10)
+async def cancel_result(s: Scene) -> None:
+    """The laboratory of {s.at} cancels the order of {s.person}'s {s.result}, whose value stays in sight"""
+    header, person, order, _ = s.ehr.result_message(s.result).split("\r")
+    if not await s.ehr.send_message("\r".join((header, person, f"{order[:-1]}X", "NTE|1||Haemolysed."))):
+        raise RefusedError("ORU is not accepted")
+    if s.maybe("it is reported again"):
+        await s.everybody_asks(RARE_MOMENT)
+        await _send_result(s, s.result)
+
+
+@event(when=lambda s: _has_feed(s) and _is_surely_in_bed(s), weight=10, alive=True)
+async def cancel_admission(s: Scene) -> None:
+    """{s.at} gets a result of {s.person}'s stay, cancels that stay, and registers it again"""
+    with s.importing("Observation") as fact:
+        fact.is_converted = fact.is_from_feed = True
+        await _send_result(s, fact, s.person.stays[s.at])
+    await _report(s, "A23" if s.maybe("it is deleted") else "A11", s.ehr.pid(s.person), s.person.stays[s.at])
+    await s.town.let_pass(minutes=1, working_s=1)
+    if s.maybe("under a new number"):
+        await _open_visit(s, s.person)
+    else:
+        await _report(s, "A01", s.ehr.pid(s.person), s.person.stays[s.at])
+    s.person.begin_stay(s.at)
+
+
 @event(when=lambda s: _has_feed(s) and s.other and s.other.lets_add_records(s.at) and not s.other.reviews, weight=10)
 async def move_visit(s: Scene) -> None:
     """{s.at} enters a visit of {s.other} with a result under the MRN of {s.person}, and then moves it"""

@@ -107,6 +107,15 @@ def test_a_stay_follows_its_plan_a_protection_and_the_weeks() -> None:
     assert (report.breaches, len(report.steps), report.refusals) == ({}, len(steps), {}), str(report)
 
 
+@pytest.mark.long
+def test_a_cancelled_result_and_the_result_of_a_cancelled_stay_are_still_served() -> None:
+    events = "admit send_result cancel_result cancel_admission restore"
+
+    report = short_story(events, seed=WITH_A_FEED)
+
+    assert (len(report.steps), report.refusals, report.breaches) == (len(events.split()), {}, {}), str(report)
+
+
 def answers(report: Report, command: str) -> list[dict]:
     return [json.loads(each.splitlines()[-1]) for each in report.trace if f"$ caretrace {command}" in each]
 

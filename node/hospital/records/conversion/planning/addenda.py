@@ -10,7 +10,7 @@ from node.formats.conversion.changed_results import digest_lines
 from node.formats.conversion.facts import ClinicalFact, ClinicalFactStatus, Conversion
 from node.formats.conversion.originals import encode_resource
 from node.hospital.records.conversion.plan import digest_sender
-from node.hospital.records.conversion.planning.naming import find_numbered, name_facts
+from node.hospital.records.conversion.planning.naming import name_facts
 from node.hospital.records.conversion.planning.workspace import ADDENDA_HISTORY, PlanningWorkspace, add_statement
 from node.hospital.records.store.derivation_rules import SourceFactStatement
 from node.hospital.records.store.derivation_table import read_row_unless_damaged
@@ -62,7 +62,7 @@ def _enter_addendum(
     sender = digest_sender(conversion, scope)
     history = workspace.open_history(_name_addenda(report, sender), sender)
     add_statement(history, _build_text_event(workspace, conversion, addendum))
-    for result in workspace.histories_of(find_numbered(workspace, "Observation", report.key[0])):
+    for result in workspace.histories_of(workspace.chart.numbered("Observation", report.key[0])):
         workspace.convert_again(text.original for text in result.statements if text.is_current and text.lines)
 
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from node.formats.analysis.identity_keys import DeduplicationKeys, format_identifier_queries
+from node.formats.analysis.identity_keys import DeduplicationKeys
 from node.formats.conversion.facts import ClinicalFact, Conversion
 from node.formats.conversion.originals import assign_fact_ids
 from node.hospital.records.conversion.plan import digest_sender
@@ -44,12 +44,6 @@ def find_repeated(workspace: PlanningWorkspace, keys: DeduplicationKeys, sender:
     return first_free(
         workspace, (*stored.records(("content", digest)), *stored.records(("name", digest))), sender, taken
     )
-
-
-def find_numbered(workspace: PlanningWorkspace, kind: str, number: str) -> set[str]:
-    """Return the records of a type that have an order's or a visit's number."""
-    names = format_identifier_queries(kind, [{"value": number}])
-    return {each for name in names for each in workspace.chart.stored.records(("name", workspace.chart.digest(name)))}
 
 
 def first_free(workspace: PlanningWorkspace, records: Iterable[str], sender: str, taken: set[str]) -> str:

@@ -12,7 +12,6 @@ from node.hospital.records.conversion.order_status import (
     encode_order_event,
 )
 from node.hospital.records.conversion.plan import digest_sender
-from node.hospital.records.conversion.planning.naming import find_numbered
 from node.hospital.records.conversion.planning.statements import OTHER_PRODUCT
 from node.hospital.records.conversion.planning.workspace import PlanningWorkspace, add_statement
 from node.hospital.records.store.derivation_rules import FactResolution, SourceFactStatement, resolve_fact_statements
@@ -79,7 +78,7 @@ def _enter_order_event(
 
 def find_discharge(workspace: PlanningWorkspace, visit: str) -> str:
     """Return the day on which a visit ended, by the last statement of any sender; empty if it has not."""
-    stays = {each.name: each for each in workspace.histories_of(find_numbered(workspace, "Encounter", visit))}
+    stays = {each.name: each for each in workspace.histories_of(workspace.chart.numbered("Encounter", visit))}
     stays |= {name: workspace.histories[name] for name in workspace.stays.get(visit, ())}
     current = filter(None, (resolve_fact_statements(each.statements).current for each in stays.values()))
     return _end_of_stay(max(current, key=lambda each: each.rank, default=None))

@@ -6,7 +6,7 @@ from node.formats.analysis.identity_keys import DeduplicationKeys
 from node.formats.conversion.facts import ClinicalFact, ClinicalFactStatus, Conversion
 from node.formats.conversion.hl7_results import build_pending_report
 from node.hospital.records.conversion.plan import digest_sender
-from node.hospital.records.conversion.planning.naming import find_numbered, first_free, name_facts
+from node.hospital.records.conversion.planning.naming import first_free, name_facts
 from node.hospital.records.conversion.planning.workspace import PlanningWorkspace, add_statement
 from node.hospital.records.store.derivation_rules import SourceFactStatement, end_preliminary_report
 
@@ -57,7 +57,7 @@ def end_rescheduled_reports(
     taken: set[str],
 ) -> None:
     """Withdraw an order's pending reports with another collection time. A later one may await a new specimen."""
-    for name in _reports_of_test(workspace, find_numbered(workspace, "DiagnosticReport", number), keys, sender, taken):
+    for name in _reports_of_test(workspace, workspace.chart.numbered("DiagnosticReport", number), keys, sender, taken):
         history = workspace.open_history(name, sender)
         is_earlier = all(each.issued_s <= report.issued_s for each in history.statements if each.content)
         if is_earlier and (ending := end_preliminary_report(history.statements, report)):
@@ -69,7 +69,7 @@ def convert_results_again(
 ) -> None:
     """Have the results that came before their pending report withdraw it."""
     reports = {
-        whole for each in find_numbered(workspace, "Observation", number) for whole in workspace.chart.wholes(each)
+        whole for each in workspace.chart.numbered("Observation", number) for whole in workspace.chart.wholes(each)
     }
     for name in _reports_of_test(workspace, reports, keys, sender, taken):
         if history := workspace.table.find_history(name):

@@ -21,6 +21,7 @@ from node.hospital.records.conversion.planning.workspace import PlanningWorkspac
 from node.hospital.records.conversion.restatements import (
     NamedConversion,
     Restatement,
+    restate_cancelled_result,
     restate_halted_order,
     restate_order_date,
     restate_result,
@@ -35,10 +36,16 @@ log = logging.getLogger("caretrace.custody")
 def restate_results(
     workspace: PlanningWorkspace, conversion: Conversion, names: dict[ClinicalFact, str], scope: str
 ) -> None:
-    """Mark the changed and the disputed results of a message."""
+    """Mark the changed and the disputed results of a message, and say why the cancelled ones are so."""
     disputed = list[ClinicalFact]()
     is_erased = workspace.components.fact_store.is_erased
     for fact in conversion.facts:
+        if fact in workspace.cancelled_results:
+            cancellation, order = workspace.cancelled_results[fact]
+            read_other = partial(_read_quotable, workspace)
+            commented = restate_cancelled_result(workspace.revised[fact], order, cancellation, read_other)
+            _restate(workspace, conversion, fact, names, commented)
+            continue
         if conversion.format != "hl7v2" or fact.type not in ("Observation", "DocumentReference"):
             continue
         own = workspace.statements[fact]

@@ -113,6 +113,8 @@ def _build_statement(
     workspace: PlanningWorkspace, conversion: Conversion, fact: ClinicalFact, keys: DeduplicationKeys
 ) -> SourceFactStatement:
     has_value = fact.has_content and fact.type != "DiagnosticReport" and "dataAbsentReason" not in fact.resource
+    # A cancelled value disputes no other, and any later final one replaces it.
+    has_value = has_value and fact not in workspace.cancelled_results
     value = encode_period(workspace.revised[fact]) if fact.stay else keys.value
     stage = fact.stage
     if stage == ClinicalFactStatus.FINAL and fact.is_in_corrected_report:

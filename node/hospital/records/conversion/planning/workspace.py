@@ -8,7 +8,7 @@ from caretrace.protocol.ids import IdKind
 from node.formats.analysis.identity_keys import NOT_STRICT
 from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.conversion.dicom_studies import shorten_studies
-from node.formats.conversion.facts import ClinicalFact, ClinicalFactStatus, Conversion, Json, OrderEvent
+from node.formats.conversion.facts import ClinicalFact, ClinicalFactStatus, Conversion, Json, LabOrder, OrderEvent
 from node.formats.conversion.originals import OPT_IN_CATEGORIES, is_convertible
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, read_file_as_resource
 from node.hospital.records.conversion.cache import ConversionCache
@@ -33,6 +33,9 @@ from node.ledger.contracts.record_state import load_versions
 
 ADDENDA_HISTORY = "Addenda/"
 """Has an event with the day and the lines of each addendum to an order, and an empty one for each of its texts."""
+VISIT_HISTORY = "Visit/"
+LAB_ORDER_HISTORY = "LabOrder/"
+_EVENT_HISTORIES = (LIST_HISTORY, ADDENDA_HISTORY, VISIT_HISTORY, LAB_ORDER_HISTORY)
 
 
 def add_statement(history: ClinicalFactHistory, statement: SourceFactStatement) -> None:
@@ -87,6 +90,8 @@ class PlanningWorkspace:
         self.revised = dict[ClinicalFact, Json]()
         self.earlier_lists = set[SourceFactStatement]()
         self.earlier_order_events = set[SourceFactStatement]()
+        self.earlier_statements = dict[str, tuple[SourceFactStatement, ...]]()
+        self.cancelled_results = dict[ClinicalFact, tuple[SourceFactStatement, LabOrder]]()
         self.order_changes = dict[ClinicalFact, SourceFactStatement]()
         self.statements = dict[ClinicalFact, SourceFactStatement]()
         self.quotable = dict[bytes, list[NamedConversion]]()
@@ -134,13 +139,14 @@ class PlanningWorkspace:
             history = self.stored[name] or ClinicalFactHistory(name, sender)
             self.histories[name] = history
             self.before[name] = resolve_fact_statements(history.statements)
-            is_order = name.startswith(("MedicationRequest/", LIST_HISTORY, ADDENDA_HISTORY))
+            self.earlier_statements[name] = (*history.statements,)
+            is_order = name.startswith(("MedicationRequest/", *_EVENT_HISTORIES))
             if name.startswith(LIST_HISTORY):
                 self.earlier_lists.update(each for each in history.statements if each.original in self.versions)
             for place, each in enumerate(history.statements):
                 if name.startswith(ORDER_HISTORY) and each.original == self.newest and each.is_current:
                     self.earlier_order_events.add(each)
-                # An erasure must bring back neither a corrected value nor a stopped or omitted medicine.
+                # An erasure must bring back no corrected value, stopped or omitted medicine, or cancelled visit.
                 stays = self.is_erased and (is_order or each.stage >= ClinicalFactStatus.FINAL)
                 if each.original in self.versions and not stays:
                     history.statements[place] = replace(each, is_current=False)

@@ -1,0 +1,38 @@
+"""Finds what came with a cancelled visit or report. It stays in sight, and says so.
+
+A custodian marks the records that it derives. An EHR's own FHIR is stored as it was sent, so only its references tell.
+"""
+
+from collections.abc import Iterator, Sequence
+
+from node.formats.fhir.extensions import VISIT_CANCELLED
+from node.formats.summary.entries import SummaryEntry
+from node.summary_definition import STOPPED_STATUSES, VISIT_CANCELLATION_NOTES
+
+_DEPENDENTS = ("Condition", "Procedure", "MedicationRequest", "MedicationStatement")
+
+
+def with_visit_cancellations(entries: Sequence[SummaryEntry]) -> Iterator[SummaryEntry]:
+    """Yield the entries, each with its ``visit_cancellation``."""
+    visits = [each for each in entries if each.kind == "Encounter"]
+    cancelled = [each for each in visits if each.is_cancelled]
+    standing = [each for each in visits if not each.is_cancelled]
+    for entry in entries:
+        codes = (each.get("valueCode") for each in entry.objects("extension") if each.get("url") == VISIT_CANCELLED)
+        has_ended = entry.kind != "Procedure" and entry.resource.get("status") in (*STOPPED_STATUSES, "completed")
+        if entry.kind not in _DEPENDENTS or has_ended:
+            yield entry
+        elif (marked := str(next(codes, ""))) in VISIT_CANCELLATION_NOTES:
+            yield entry._replace(visit_cancellation=marked)
+        # A visit that is registered again may have its old number.
+        elif any(map(entry.names_stay, cancelled)) and not any(map(entry.names_stay, standing)):
+            yield entry._replace(visit_cancellation="cancelled")
+        else:
+            yield entry
+
+
+def find_results_of_cancelled_reports(entries: Sequence[SummaryEntry]) -> set[str]:
+    """Return the results that only cancelled reports have."""
+    reports = [each for each in entries if each.kind == "DiagnosticReport"]
+    cancelled = {result for each in reports if each.is_cancelled for result in each.texts("result.reference")}
+    return cancelled.difference(*(each.texts("result.reference") for each in reports if not each.is_cancelled))
