@@ -140,7 +140,7 @@ def running_network(
         options += ["--base-port", str(base_port)]
     if relay:
         options.append("--relay")
-    # Not in the test's own folder: the path of a Unix socket has at most 107 bytes.
+    # Not in the test's own folder: most other clients need a short path for a Unix socket.
     with TemporaryDirectory(prefix="caretrace-") as temporary:
         folder = Path(temporary)
         try:

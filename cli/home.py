@@ -216,11 +216,11 @@ def create_home(settings: NewHomeSettings) -> MemberCard:
 
     Raises:
         CareTraceError: the home exists, or the organisation's key exists or would be inside it.
-        ConfigError: the name or an address is invalid, or the home's path is too long for a socket.
+        ConfigError: the name or an address is invalid.
     """
     home = settings.home
     config = _config_text(settings)
-    home.socket(parse_config(config.encode(), {}))
+    parse_config(config.encode(), {})
     _check_places(home.path, settings.organisation_key, is_kept=settings.rejoins)
     kept = load_key_file(settings.organisation_key).public if settings.rejoins else None
     settings.organisation_key.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

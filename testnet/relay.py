@@ -17,6 +17,7 @@ from pathlib import Path
 import msgspec
 
 from caretrace.client.errors import CareTraceError
+from caretrace.unix_sockets import socket_address
 from node.settings.config import parse_multiaddr
 from testnet.cluster import Cluster, ClusterError, load_cluster
 
@@ -81,7 +82,8 @@ def send_relay_command(folder: Path, command: RelayCommand) -> RelayReport | Non
     with socket.socket(socket.AF_UNIX) as connection:
         connection.settimeout(_ASK_S)
         try:
-            connection.connect(str(relay_socket(folder)))
+            with socket_address(relay_socket(folder)) as address:
+                connection.connect(address)
             connection.sendall(msgspec.json.encode(command))
             connection.shutdown(socket.SHUT_WR)
             response = b""
@@ -309,7 +311,8 @@ class FaultInjectingRelay:
         path = relay_socket(self._folder)
         path.unlink(missing_ok=True)
         control = socket.socket(socket.AF_UNIX)
-        control.bind(str(path))
+        with socket_address(path) as control_address:
+            control.bind(control_address)
         control.listen(_BACKLOG)
         self._listen(control, self._hear)
 

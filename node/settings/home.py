@@ -12,8 +12,6 @@ if TYPE_CHECKING:
     from caretrace.keys.server_certificate import ServerCertificate
 
 CONFIG_BYTES_MAX = 64 * 1024
-# The address of a Unix socket has 108 bytes on Linux, including its final zero byte.
-SOCKET_PATH_BYTES_MAX = 107
 ACCESS_LOG_FILE = re.compile(r"\A(people|[0-9]{4}-[0-9]{2})\.db\Z")
 """Matches the files in ``Home.access_log_folder``: that of the patients, and one for each month."""
 
@@ -178,27 +176,12 @@ class Home:
         return self.path / path
 
     def socket(self, config: Config) -> Path:
-        """Return the socket for the operator.
-
-        Raises:
-            ConfigError: the path is too long for a socket.
-        """
-        return self._socket(config.socket, "socket")
+        """Return the socket for the operator."""
+        return self.resolve(config.socket).absolute()
 
     def gateway_socket(self, config: Config) -> Path:
-        """Return the socket for the hospital's gateway.
-
-        Raises:
-            ConfigError: the path is too long for a socket.
-        """
-        return self._socket(config.gateway.socket, "gateway.socket")
-
-    def _socket(self, setting: str, field: str) -> Path:
-        path = self.resolve(setting).absolute()
-        if len(str(path).encode()) > SOCKET_PATH_BYTES_MAX:
-            detail = f"{path} is longer than {SOCKET_PATH_BYTES_MAX} bytes, the limit for a Unix socket's path"
-            raise ConfigError("config.invalid", detail, field)
-        return path
+        """Return the socket for the hospital's gateway."""
+        return self.resolve(config.gateway.socket).absolute()
 
 
 def load_config(home: Home, environment: Mapping[str, str]) -> Config:

@@ -12,7 +12,7 @@ import logging
 import os
 import socket
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from operator import itemgetter
 from pathlib import Path
@@ -29,6 +29,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from typing_extensions import override
 
 from caretrace.keys.server_certificate import ServerCertificate
+from caretrace.unix_sockets import socket_address
 from node.servers.api.responses import RETRY_AFTER_S, ProblemError, hint_for_code, message_for_code
 from node.tcp_options import set_tcp_options
 
@@ -45,7 +46,9 @@ IDLE_S = 10.0
 SEND_TIMEOUT_S = 30.0
 TURN_AWAY_S = 1.0
 HEADERS_BYTES_MAX = 16 * 1024
-UNIX_PATH_BYTES_MAX = 107
+
+_BOUND_ADDRESSES = ExitStack()
+"""Keeps the addresses of listening sockets valid until the process ends. A server removes its socket by address."""
 
 
 class ListenError(Exception):
@@ -62,23 +65,21 @@ def listen_unix(path: Path, mode: int = 0o600) -> socket.socket:
     """Listen on a Unix socket that only its owner may connect to, unless ``mode`` lets others; a dead one is replaced.
 
     Raises:
-        ListenError: another node answers there, or the path is too long or cannot be created.
+        ListenError: another node answers there, or the path cannot be created.
     """
-    if len(os.fsencode(path)) > UNIX_PATH_BYTES_MAX:
-        raise ListenError(f"{path} is longer than the {UNIX_PATH_BYTES_MAX} bytes that a socket's path may have")
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         if path.is_socket():
             _remove_dead(path)
         # Linux creates the file with the mode of the unbound socket, so others can never connect.
         os.fchmod(listener.fileno(), 0o600)
-        listener.bind(os.fsencode(path))
+        listener.bind(_BOUND_ADDRESSES.enter_context(socket_address(path)))
         # Set the mode explicitly, because a service's umask is 0077.
         path.chmod(mode)
         listener.listen(BACKLOG)
     except OSError as error:
         listener.close()
-        raise ListenError(f"cannot listen on {path}: {error.strerror}") from None
+        raise ListenError(f"cannot listen on {path}: {error.strerror or error}") from None
     except ListenError:
         listener.close()
         raise
@@ -88,7 +89,8 @@ def listen_unix(path: Path, mode: int = 0o600) -> socket.socket:
 def _remove_dead(path: Path) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         try:
-            probe.connect(os.fsencode(path))
+            with socket_address(path) as address:
+                probe.connect(address)
         except ConnectionRefusedError:
             path.unlink()
             return

@@ -19,6 +19,7 @@ import trio
 
 from caretrace.answers.status import KNOWN_UNTIL_HEADER
 from caretrace.protocol.versions import OWN_VERSION, PROTOCOL_HEADER
+from caretrace.unix_sockets import socket_address
 from node.formats.fhir.elements import FIELD
 from node.servers.api.responses import RETRY_AFTER_S, ProblemError
 
@@ -98,7 +99,8 @@ class _Connection:
         self.idle_since = None
         self._patience_s = timeout_s
         if is_new:
-            await self._patiently(self.socket.connect, str(self._path))
+            with socket_address(self._path) as address:
+                await self._patiently(self.socket.connect, address)
         # h11 gets the whole body at once: it does not read the response to a request that was cut short.
         events = (request, h11.Data(data=body), h11.EndOfMessage())
         data = memoryview(b"".join(self._http.send(event) or b"" for event in events))

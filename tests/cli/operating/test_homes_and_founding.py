@@ -63,7 +63,6 @@ def test_two_passphrases_seal_the_hot_and_the_cold_keys(tmp_path: Path) -> None:
         ((), ("--name", "North"), "usage", 2),
         ((), ("--host", "no host"), "config.invalid", 2),
         ((), ("--http", "everywhere"), "config.invalid", 2),
-        ((), ("--home", "x" * 100), "config.invalid", 2),
     ],
     ids=[
         "a full home",
@@ -73,7 +72,6 @@ def test_two_passphrases_seal_the_hot_and_the_cold_keys(tmp_path: Path) -> None:
         "name",
         "host",
         "http",
-        "a long path",
     ],
 )
 def test_what_is_there_is_kept_and_what_is_wrong_is_not_begun(

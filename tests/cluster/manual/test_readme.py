@@ -36,8 +36,8 @@ VARYING = (
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory):
-    # A short name for the folder: the path of a Unix socket has 107 bytes.
-    network = RunningNetwork(tmp_path_factory.mktemp("r") / "caretrace-testnet")
+    # The README says "in any folder". This one is longer than the address of a Unix socket can be.
+    network = RunningNetwork(tmp_path_factory.mktemp("synchronised documents " * 4) / "caretrace-testnet")
     yield network
     remove(network)
 

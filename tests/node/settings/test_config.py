@@ -144,13 +144,6 @@ def test_a_huge_config_is_refused(tmp_path: Path) -> None:
     assert caught.value.code == "config.damaged"
 
 
-def test_a_socket_path_that_no_system_takes_is_refused_by_name() -> None:
-    with pytest.raises(ConfigError, match="limit for a Unix socket") as caught:
-        Home(Path("/" + "x" * 120)).socket(parse_config(SHORT, {}))
-
-    assert caught.value.field == "socket"
-
-
 @pytest.mark.parametrize(
     ("text", "is_one"),
     [

@@ -83,8 +83,8 @@ async def test_a_second_node_does_not_take_a_running_nodes_socket(tmp_path: Path
         assert (await client.get("/hello")).text == "hello"
 
 
-def test_a_socket_path_too_long_for_the_system_is_one_clear_error(tmp_path: Path) -> None:
-    with pytest.raises(ListenError, match="107 bytes"):
+def test_a_socket_name_too_long_for_the_system_is_one_clear_error(tmp_path: Path) -> None:
+    with pytest.raises(ListenError, match="path too long"):
         listen_unix(tmp_path / ("long" * 30))
 
 
