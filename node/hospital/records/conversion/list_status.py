@@ -16,7 +16,7 @@ from node.formats.fhir.extensions import LIST, OMITTED
 from node.hospital.records.store.derivation_rules import SourceFactStatement
 
 LIST_HISTORY = "List/"
-_OPEN_STATUSES = ("active", "on-hold", "unknown")
+OPEN_STATUSES = ("active", "on-hold", "unknown")
 
 
 class ListSnapshot(msgspec.Struct, array_like=True):
@@ -78,7 +78,7 @@ def mark_omissions(
             listed = {*snapshot.facts}
             products = {*snapshot.products}
             for fact in (each for each in waiting if each not in marked and _digest(names[each]) not in listed):
-                marked[fact] = _mark(fact, snapshot, is_relisted=not products.isdisjoint(_products_of(fact)))
+                marked[fact] = mark_omitted(fact, snapshot, is_relisted=not products.isdisjoint(_products_of(fact)))
             if statement != own and not is_erased(statement.original):
                 break
     return marked
@@ -124,11 +124,11 @@ def _is_open(fact: ClinicalFact) -> bool:
         return True
     if fact.type == "AllergyIntolerance":
         return concept_key(resource["clinicalStatus"]) == "active"
-    return resource["status"] in _OPEN_STATUSES and not resource.get("doNotPerform")
+    return resource["status"] in OPEN_STATUSES and not resource.get("doNotPerform")
 
 
-def _mark(fact: ClinicalFact, omitting: ListSnapshot, *, is_relisted: bool) -> Json:
-    """A list can be partial, so an omission stops no medicine and ends no allergy or diagnosis."""
+def mark_omitted(fact: ClinicalFact, omitting: ListSnapshot, *, is_relisted: bool) -> Json:
+    """Add the mark. A list can be partial, so an omission stops no medicine and ends no allergy or diagnosis."""
     extension = build_extension(
         OMITTED, kind=("Code", omitting.kind), date=("DateTime", omitting.date), relisted=("Boolean", is_relisted)
     )

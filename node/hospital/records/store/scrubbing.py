@@ -7,7 +7,7 @@ chooses them from the ledger, because an outdated store does not know what it la
 import logging
 import threading
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
@@ -55,6 +55,7 @@ class VaultScrubber(Worker[bytes]):
     Attributes:
         missing: the records that are missing or damaged, except those that the operator has listed as lost.
         closed_in_doubt: the patients of whom more records are blocked, because a lost one is excluded.
+        on_missing: gets the records that were added to ``missing``, after the next round.
     """
 
     name = "sampling"
@@ -88,6 +89,8 @@ class VaultScrubber(Worker[bytes]):
         self._newest: deque[bytes] = deque(maxlen=NEWEST)
         self._has_looked_back = False
         self.closed_in_doubt: list[bytes] = []
+        self.on_missing: Callable[..., None] = lambda *_records: None
+        self._announced = {*self.missing}
 
     def on_failed_read(self, record: bytes) -> None:
         """Count a record as missing at once. Any thread may call this."""
@@ -127,6 +130,9 @@ class VaultScrubber(Worker[bytes]):
         if ROUND in keys:
             await self._round()
         await in_thread(self._write_list)
+        missing = {*tuple(self.missing)}
+        self.on_missing(*sorted(missing - self._announced))
+        self._announced = missing
         self.closed_in_doubt = await in_thread(self._find_closed, reads_only=True)
         return ()
 

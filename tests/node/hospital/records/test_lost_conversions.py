@@ -1,18 +1,20 @@
 """A restore loses what an earlier release has converted. Today's converter words the resent messages differently."""
 
-from contextlib import contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from unittest.mock import patch
 
 import pytest
 
 from caretrace.protocol.ids import IdKind
 from node.hospital.records.conversion.planning import deliveries
+from node.hospital.records.corrections.withdrawal import withdraw_record
 from node.hospital.records.ingest import lost_records
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.executor import IngestExecutor
 from node.hospital.records.ingest.lost_records import LostRecords
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.ledger.contracts.record_state import load_versions, require_record
+from tests.support.clinical_files import ccd, cda_medicine
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA
 
@@ -140,3 +142,72 @@ async def test_a_result_of_another_month_that_passes_the_short_check_does_not_fi
 
     assert [*load_versions(town.chain.kept.state, lost)] == [lost]
     assert await town.search("Observation") == ["Sodium 140", "gap"]
+
+
+def summary(month, *names):
+    medicines = (
+        cda_medicine(name, "<text>daily</text>").replace("completed", "active").replace('"m"', f'"{name}"')
+        for name in names
+    )
+    return ccd(("10160-0", *medicines), own_id=month, day=f"20260{month}01", header='<code code="34133-9"/>')
+
+
+@asynccontextmanager
+async def lost_in_a_restore(town):
+    with converted_differently_and_lost(town, {}):
+        yield
+    await town.north.scrubber.step()
+    await town.north.lost_marks.step()
+    await town.settle()
+
+
+async def withdraw(town, original):
+    entry = require_record(town.chain.kept.state, original)
+    await withdraw_record(town.north.ingest_components, original, entry, "Carla", is_misfiled=False)
+    await town.settle()
+
+
+async def statuses(town):
+    found, _ = await town.resources("MedicationStatement")
+    return {each["medicationCodeableConcept"]["text"]: each["status"] for each in found}
+
+
+async def test_a_restored_fact_that_only_a_lost_list_had_omitted_is_served_beside_that_lists_gap(town):
+    await town.ingest(summary(1, "Warfarin"))
+
+    async with lost_in_a_restore(town):
+        await town.ingest(summary(2, "Apixaban"))
+
+    assert await town.search("MedicationStatement") == ["Warfarin daily", "gap"]
+    await town.ingest(summary(2, "Apixaban"))
+    assert (await statuses(town), missing(town)) == ({"Warfarin": "unknown", "Apixaban": "active"}, ())
+
+
+async def test_a_restored_fact_whose_mark_was_removed_after_the_backup_is_served(town):
+    await town.ingest(summary(1, "Warfarin", "Ramipril"))
+    await town.ingest(summary(2, "Ramipril"))
+
+    async with lost_in_a_restore(town):
+        await withdraw(town, await town.ingest(summary(3, "Warfarin", "Ramipril")))
+
+    assert await statuses(town) == {"Warfarin": "unknown", "Ramipril": "active"}
+
+
+async def test_a_restored_fact_that_a_lost_list_had_changed_stays_a_gap(town):
+    await town.ingest(summary(1, "Warfarin", "Ramipril"))
+    changed = summary(2, "Warfarin", "Ramipril").replace(b"daily", b"every Monday", 1)
+
+    async with lost_in_a_restore(town):
+        await town.ingest(changed)
+
+    assert await town.search("MedicationStatement") == ["Ramipril daily", "gap"]
+
+
+async def test_a_restored_fact_whose_withdrawal_was_lost_does_not_return(town):
+    await town.ingest(summary(1, "Ramipril"))
+    original = await town.ingest(summary(2, "Warfarin", "Ramipril"))
+
+    async with lost_in_a_restore(town):
+        await withdraw(town, original)
+
+    assert await statuses(town) == {"Ramipril": "active"}
