@@ -51,7 +51,7 @@ REASONS_SERVICE: PeerRpcMethod[RecordRelevanceRequest, _Explained] = PeerRpcMeth
 IMPLANTS_MAX = 1024
 
 
-class ListedImplant(Value, frozen=True):
+class ListedImplant(Value, frozen=True, kw_only=True):
     """A ``ChartImplant`` as its hospital tells it. An empty text or 0 stands for null."""
 
     product: _Text
@@ -192,7 +192,9 @@ class PatientProductLookup:
             if implants:
                 # Whoever may read her log may not be allowed to know of devices, so the entry names none.
                 viewer = self._access_log.practitioner(request.reader)
-                await self._access_log.log(viewer, "list of records", [encode_did(request.patient)])
+                await self._access_log.log(
+                    viewer, "list of records", [encode_did(request.patient)], self._context.wall_ms()
+                )
         except VaultError as error:
             log.error("a patient's implants cannot be told: %s", error)
             return None

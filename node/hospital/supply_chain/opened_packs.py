@@ -44,7 +44,7 @@ class OpenedPackRecorder:
             if not is_past:
                 self._require_usable(label, whole)
             part = GivenItem(patient=patient, pharmacist=by, is_part=True)
-            self._off_ledger.record_fact(label._replace(lot=label.lot or (whole and whole.lot)), part)
+            self._off_ledger.record_fact(label._replace(lot=whole.lot) if whole and not label.lot else label, part)
 
     def _require_usable(self, label: PackLabel, whole: GivenItem | None) -> None:
         if whole and not whole.is_returned:
