@@ -316,6 +316,7 @@ def _format_consent_forms(forms: Sequence[ConsentFormCount]) -> str:
         name, value = (json.dumps(printable(each), ensure_ascii=False) for each in (named[0].names[0], named[0].value))
         lines.append('To decide all forms with a value, name it "opt-out", "opt-in" or "ignored" in [source]:')
         lines.append(f'  consent_values = {{ {name} = {{ {value} = "opt-out" }} }}')
+        lines.append("Then restart the node.")
     return "\n".join(lines)
 
 
