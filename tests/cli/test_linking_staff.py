@@ -5,9 +5,13 @@ from itertools import count
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
+from caretrace import CareTraceError
 from caretrace.protocol.people import EnrolWithKeeper
 from cli.commands import practitioner
+from cli.commands.setup import steps
+from cli.commands.setup.wizard import SetupWizard
 from cli.diagnostics.purpose import diagnose_purpose
 from cli.founding.new_member import session_for_home
 from node.hospital.sso.users import StaffKeyStore
@@ -222,3 +226,19 @@ def test_doctor_warns_of_an_edited_issuer_before_the_restart(logins, after_mappi
     outlooks(logins, "map", "--same", "account")
 
     assert warnings().endswith(after_mapping) if after_mapping else warnings() == ""
+
+
+def test_setup_asks_in_a_terminal_before_it_changes_the_issuer_of_unmapped_accounts(logins, monkeypatch, capsys):
+    setup = SetupWizard(Home(logins.folder / "south"), None, {})
+    old = setup.config.gateway
+    new = replace(old, issuer=NEW)
+    monkeypatch.setattr(steps, "should_confirm", lambda yes: not yes)
+    monkeypatch.setattr(steps, "confirm", lambda _question: False)
+
+    with pytest.raises(CareTraceError, match="the login stays as it is"):
+        steps._confirm_new_accounts(setup, old, new)
+    assert "2 accounts will get a new DID" in " ".join(capsys.readouterr().err.split())
+
+    outlooks(logins, "map", "--same", "account", "--issuer", NEW)
+    steps._confirm_new_accounts(setup, old, new)
+    assert capsys.readouterr().err == ""
