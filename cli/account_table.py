@@ -10,7 +10,7 @@ from caretrace.client.session import Session
 from cli.account_changes import AccountScheme, KnownAccounts
 from cli.import_files import TableInput, read_file_or_sheets, unreadable_file_error
 from cli.summary import format_count
-from node.hospital.access_log.formats import AuditFileReader, read_table_fields
+from node.hospital.access_log.formats import AuditFileReader, Values, read_table_fields
 from node.hospital.access_log.ingest import InvalidAuditEventError, TableHeaderError, UnreadableInputError
 from node.settings.config import LogSourceSettings
 
@@ -50,7 +50,7 @@ def read_account_table(
 
 
 def _read_rows(session: Session, file: Path) -> Iterator[tuple[str, str, str]]:
-    rows = []
+    rows = list[Values]()
 
     def take(part: TableInput) -> None:
         lines = AuditFileReader(part.read, LogSourceSettings()).lines()

@@ -65,8 +65,8 @@ from node.hospital.people.patient_search import PatientSearch
 from node.hospital.people.possible_matches import UnclaimedChartMatchWorker
 from node.hospital.people.unclaimed import PatientRegistrar
 from node.hospital.records.corrections.misfiled import MrnMover
+from node.hospital.records.corrections.stored_letters import StoredLetterLabeller
 from node.hospital.records.ingest.request import IngestComponents
-from node.hospital.records.labels.stored_letters import StoredLetterLabeller
 from node.hospital.records.release.chart_holds import ChartHolds
 from node.settings.config import Config
 from node.settings.home import Home

@@ -166,7 +166,7 @@ class StaffLinkRoutes:
                 issuer=each.issuer,
                 subject=each.subject,
                 former_dids=[*map(encode_did, load_former_dids(self._services.ledger.state, did))],
-                mapped_to=each.mapped_to and answers.NewAccount(*msgspec.structs.astuple(each.mapped_to)),
+                mapped_to=answers.NewAccount(*msgspec.structs.astuple(each.mapped_to)) if each.mapped_to else None,
             )
             for did, each in accounts.items()
         ]

@@ -1,5 +1,5 @@
 """Sensitivity labels, which the ledger knows only as keyed tags.
 
 ``service`` provides tags and exchanges keys, using ``keys``, ``tags``, ``usage`` and ``rules``. ``sensitive`` finds the
-records that an exclusion of a topic would cover. ``stored_letters`` adds the labels that earlier releases have missed.
+records that an exclusion of a topic would cover.
 """

@@ -9,7 +9,7 @@ from caretrace.protocol.ids import IdKind
 from node.formats import document_types
 from node.formats.conversion.originals import convert_cda_or_hl7v2
 from node.formats.conversion.settings import ConversionSettings
-from node.hospital.records.labels import stored_letters
+from node.hospital.records.corrections import stored_letters
 from node.ledger.contracts.record_state import load_versions
 from node.settings.config import EhrSettings
 from tests.support.clinical_files import hl7_message

@@ -86,7 +86,7 @@ def _enter_order(workspace: PlanningWorkspace, conversion: Conversion, order: La
     name = _name_history(order, sender)
     has_only_files = order.has_results and not any(fact.type == "Observation" for fact in order.facts)
     is_needed = order.cancellation or has_only_files or name in workspace.histories
-    if not (is_needed or read_row_unless_damaged(workspace.table.find_history, name)):
+    if not is_needed and read_row_unless_damaged(workspace.table.find_history, name) is None:
         return
     history = workspace.open_history(name, sender)
     if order.cancellation:
