@@ -242,6 +242,11 @@ class Hospitals(Struct, kw_only=True):
     lost_periods: Omittable[list[LostPeriod]] = UNSET
 
 
+def known_until_tag(known_until: str) -> dict[str, str]:
+    """Return the tag of a FHIR Bundle from a node that may be behind."""
+    return {"system": "urn:caretrace:known-until", "code": known_until, "display": describe_known_until(known_until)}
+
+
 def describe_known_until(shown_time: str, member: str = "this node") -> str:
     """Warn that a member's node may lack the blocks after a time."""
     return (

@@ -68,7 +68,9 @@ def revoke_consents_to(session: Session, to: str, *, patient: str | None, signer
     """
     key, did, represented = find_signer_and_patient(session, patient, signer)
     recipient = resolve_actor_name(session, to)
-    revocation = _Revocation(session, key, did, recipient, is_delegate=represented is not None)
+    revocation = _Revocation(
+        session=session, key=key, patient=did, recipient=recipient, is_delegate=represented is not None
+    )
     with confirming_list(session, revocation.revoke_listed, revocation.describe):
         revocation.revoke_listed()
     for note in revocation.notes:
@@ -91,7 +93,7 @@ def revoke_consents_to(session: Session, to: str, *, patient: str | None, signer
     )
 
 
-@dataclass
+@dataclass(kw_only=True)
 class _Revocation:
     """The consents to one recipient that have ended so far, and what the newest lists say of the rest.
 

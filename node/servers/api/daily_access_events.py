@@ -25,7 +25,6 @@ from node.hospital.access_log.viewers import OPERATORS_SCRIPT, Viewer, operator_
 from node.hospital.member.threads import in_thread
 from node.hospital.people.reader_rights import ReaderRights
 from node.hospital.services import NodeServices
-from node.hospital.sso.tokens import VerifiedUserLogin
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, Practitioner
 from node.ledger.contracts.signers import may_act_for_patient
@@ -115,9 +114,11 @@ class ResponseLogger:
         scope = request.scope
         if caller := scope.get("caller"):
             return None if isinstance(caller.person, Patient) else self._practitioner(caller.did)
-        if isinstance(login := scope.get("login"), VerifiedUserLogin):
-            return _Asker(Viewer(f"{login.subject} as {login.role}", login.name, login.role), is_practitioner=True)
-        if login:
+        if login := scope.get("login"):
+            from node.hospital.sso.tokens import VerifiedUserLogin  # Imported late: few nodes check tokens.
+
+            if isinstance(login, VerifiedUserLogin):
+                return _Asker(Viewer(f"{login.subject} as {login.role}", login.name, login.role), is_practitioner=True)
             return _Asker(Viewer(f"{login.client} as {PROGRAM}", login.client, PROGRAM))
         signer = self._signer(request.headers.get(ASKER_HEADER, ""))
         if signer and isinstance(PEOPLE.get(self._services.ledger.state, signer), Practitioner):

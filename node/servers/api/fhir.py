@@ -21,7 +21,7 @@ from starlette.datastructures import QueryParams
 from starlette.responses import Response
 from typing_extensions import override
 
-from caretrace.answers.status import describe_known_until
+from caretrace.answers.status import known_until_tag
 from caretrace.answers.trail import TrailLine
 from caretrace.operations.consent import CONSENT_AS_FHIR
 from caretrace.protocol.ids import IdKind
@@ -65,7 +65,6 @@ from node.servers.api.routes import (
 from node.servers.api.trail import ActorNameCache, yield_periodically
 
 ONLY_FOR = "urn:caretrace:only-for"
-KNOWN_UNTIL_TAG = "urn:caretrace:known-until"
 LOST_PERIOD = "urn:caretrace:lost-period"
 ENTRIES_MAX = 200
 LINES_MAX = 1000
@@ -376,11 +375,6 @@ class FhirRoutes:
         if not tags:
             return {"resourceType": "Bundle", "type": "searchset"}
         return {"resourceType": "Bundle", "meta": {"tag": tags}, "type": "searchset"}
-
-
-def known_until_tag(known_until: str) -> dict[str, str]:
-    """Return the tag of a Bundle from a node that may be behind."""
-    return {"system": KNOWN_UNTIL_TAG, "code": known_until, "display": describe_known_until(known_until)}
 
 
 class _Search(NamedTuple):

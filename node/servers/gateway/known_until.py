@@ -2,9 +2,8 @@
 
 from starlette.responses import Response
 
-from caretrace.answers.status import KNOWN_UNTIL_HEADER, describe_known_until
+from caretrace.answers.status import KNOWN_UNTIL_HEADER, describe_known_until, known_until_tag
 from node.formats.fhir.elements import operation_outcome
-from node.servers.api.fhir import known_until_tag
 from node.servers.gateway.requests import FhirResponse, Resource, fhir_response
 
 MAY_BE_BEHIND = "node.may_be_behind"
