@@ -124,14 +124,14 @@ class ReadRequestListRoutes:
         unreachable = self._unreachable()
         entries = Lines(self._ledger.state, head.time_ms, unreachable, is_folded=fold)
         viewer = await viewer_if_trail_filtered(request, self._services, subject)
-        part = {"from_ms": period.from_ms, "until_ms": period.until_ms, "after": after}
+        trail = audit_trail_for_viewer(
+            viewer, self._ledger, subject, head.height, from_ms=period.from_ms, until_ms=period.until_ms, after=after
+        )
         count = 0
         last = 0
         following = None
         others = also.split(",")
-        for index, (height, entry) in enumerate(
-            audit_trail_for_viewer(viewer, self._ledger, subject, head.height, **part)
-        ):
+        for index, (height, entry) in enumerate(trail):
             await yield_periodically(index)
             if entry is None:
                 continue
