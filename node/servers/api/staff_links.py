@@ -16,7 +16,6 @@ from node.hospital.people.login_accounts import ExpectedAccount, LoginAccount
 from node.hospital.people.staff_duplicates import StaffIdentity, find_possible_duplicates
 from node.hospital.people.staff_links import StaffLinkError
 from node.hospital.services import NodeServices
-from node.hospital.sso.users import load_staff_keys
 from node.ledger.contracts.entries import PEOPLE, Practitioner, is_member_or_successor, latest_successor_or_self
 from node.ledger.contracts.former_dids import load_former_dids
 from node.ledger.contracts.signers import KEPT_KEYS, enrolment_refusal_code
@@ -152,6 +151,8 @@ class StaffLinkRoutes:
 
     def _all_accounts(self) -> dict[bytes, LoginAccount]:
         """Also return the accounts that have not logged in since release 0.12.1. Only their key files name them."""
+        from node.hospital.sso.users import load_staff_keys  # Imported late: few nodes check tokens.
+
         services = self._services
         keys = load_staff_keys(services.logins_folder, services.custodian.encryption_secrets)
         accounts = {each.did: LoginAccount(issuer=each.issuer, subject=each.subject) for each in keys}
