@@ -1,5 +1,6 @@
 // Shows the restrictions that the node could not confirm on top of every page, and finishes them when it can (js/restrictions.js).
 import { isPassing, pause } from '../js/node.js';
+import { left as outboxOf } from '../js/outbox.js';
 import { forgetJob, isConfirmed, jobsLeft, whenLeft } from '../js/restrictions.js';
 import { loadMoreWords, words } from '../words/words.js';
 import { doing, h, say, troubleWords } from './view.js';
@@ -43,14 +44,16 @@ export function watchJobs(here, place, refresh) {
     try {
       while (left().length) {
         const { me } = here;
-        const results = await isConfirmed(me) ? await Promise.all(left().map((job) => finish(here, job))) : [];
+        // What the job had signed goes first. Otherwise the job would find it in the list, and send it a second time.
+        const isSending = outboxOf(me).some((/** @type {{ isAsked?: boolean }} */ { isAsked }) => !isAsked);
+        const results = !isSending && await isConfirmed(me) ? await Promise.all(left().map((job) => finish(here, job))) : [];
         await draw();
         const told = results.filter((each) => each !== null);
         if (told.length && here.me === me) {
           await refresh();
           say([...new Set(told.map(({ text }) => text))].join(' '), told.some(({ isWrong }) => isWrong));
         }
-        if (left().length) await pause(AGAIN_S);
+        if (left().length) await pause(isSending ? 1 : AGAIN_S);
       }
     } finally {
       isWorking = false;
