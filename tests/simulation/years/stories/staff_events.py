@@ -21,18 +21,27 @@ def _blocked(s: Scene) -> list[Asker]:
     return [each.askers[0] for each in s.person.exclusions if len(each.askers) == 1]
 
 
+def _has_logged_in(s: Scene) -> bool:
+    """East's physician has no DID before his first read."""
+    return bool(s.town.sites["east"].node.hospital.login_accounts.all())
+
+
+def _blockable(s: Scene) -> list[Asker]:
+    known = [each for each in (Asker.PHYSICIAN, *WITH_OWN_KEYS) if each in s.person.asked_by]
+    return [each for each in known if each in WITH_OWN_KEYS or _has_logged_in(s)]
+
+
 async def _dids_of(town: Town, asker: Asker) -> list[str]:
     """Return all DIDs that a physician has had."""
     if asker in WITH_OWN_KEYS:
         return [did for name, did in town.dids.items() if name.startswith(WITH_OWN_KEYS[asker])]
-    await town.fhir("Patient?name=nobody&birthdate=1900-01-01")  # His first request enrols him.
     return [each["practitioner"]["did"] for each in (await town.do("login accounts", "east"))["accounts"]]
 
 
-@event(when=lambda s: s.key and s.person.asked_by & {Asker.PHYSICIAN, *WITH_OWN_KEYS}, weight=4)
+@event(when=lambda s: s.key and _blockable(s), weight=4)
 async def block_physician(s: Scene) -> None:
     """{s.person} blocks a physician by one of their DIDs"""
-    asker = s.chance.choice([each for each in (Asker.PHYSICIAN, *WITH_OWN_KEYS) if each in s.person.asked_by])
+    asker = s.chance.choice(_blockable(s))
     s.remarks.append(asker.value)
     did = s.chance.choice(await _dids_of(s.town, asker))
     await s.town.network.settle()
@@ -66,7 +75,7 @@ async def replace_account(s: Scene) -> None:
     s.concerned = s.world.people
 
 
-@event(when=lambda s: _can_link(s) and {*AT_EAST} & {*_blocked(s)}, weight=3)
+@event(when=lambda s: _can_link(s) and {*AT_EAST} & {*_blocked(s)} and _has_logged_in(s), weight=3)
 async def link_colleagues_by_mistake(s: Scene) -> None:
     """East links its two physicians while everybody asks, and then corrects that"""
     town = s.town
