@@ -30,6 +30,7 @@ from caretrace.operations.goods import Loss, Receive, Unpack
 from caretrace.operations.product import ENTER_RECALL, UNDO_RECALL, OneRecall, PublishedRecall
 from caretrace.protocol import gs1
 from caretrace.protocol.product_state import LOTS, SERIES
+from node.hospital.access_log.entries import RECALL_CONTACTS
 from node.hospital.access_log.viewers import operator_named
 from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
@@ -477,7 +478,7 @@ class PharmacyNoticeRoutes:
             known = {task.who: details.own_contacts([parse_did(task.who)]) for task in tasks if task.who}
             daily = self._services.daily_access_logger
             viewer = daily.practitioner(pharmacist) if pharmacist else operator_named("")
-            daily.log_blocking(viewer, "telephone numbers for a recall", [*filter(known.get, known)])
+            daily.log_blocking(viewer, RECALL_CONTACTS, [*filter(known.get, known)])
             for task in tasks:
                 if task.who:
                     task.contacts = [PatientContact(*each) for each in known[task.who]]

@@ -90,7 +90,7 @@ export function withSameReads(lines, reads, nameOf) {
     byPerson.get(key).push(read);
   }
   return lines.map((line) => {
-    const mayBe = line.origin === 'ehr' && line.actor_name && !foldOf(line) && !line.mistaken && line.outcome === 'ok' && ['read', 'query'].includes(line.action);
+    const mayBe = line.origin === 'ehr' && line.actor_name && line.actor_role !== 'operator' && !foldOf(line) && !line.mistaken && line.outcome === 'ok' && ['read', 'query'].includes(line.action);
     const isNear = ({ time }) => Math.abs(Date.parse(time) - Date.parse(line.time)) <= SAME_READ_MS;
     const same = mayBe && [1, 0, -1].flatMap((step) => byPerson.get(keyOf(line, line.actor_name, step)) ?? []).find(isNear);
     return same ? { ...line, same } : line;

@@ -245,6 +245,12 @@ test('a daily entry says what was shown, and the first page does not count a scr
   assert.match(await headlineWith({ ...exported, actor_role: 'program' }), /Nobody is listed/);
 });
 
+test('an operator who states a reader\'s name does not vanish behind the read', async () => {
+  const { withSameReads } = await load('js/looks.js');
+  const isSame = (role) => 'same' in withSameReads([{ ...LINE, origin: 'ehr', action: 'read', outcome: 'ok', actor_name: 'Ben', actor_role: role }], [LINE], () => 'Ben')[0];
+  assert.deepEqual(['physician', 'operator'].map(isSame), [true, false]);
+});
+
 test('the patient is no stranger to her carer', async () => {
   const read = { ...LINE, origin: 'ledger', actor: PIA, actor_name: null };
   const summary = { groups: [{ newest: read, count: 1, records: {} }], complete: true, patients: [PIA], logs: [] };

@@ -16,6 +16,7 @@ from caretrace.protocol.consent import Exclude
 from caretrace.protocol.people import Delegate
 from caretrace.protocol.versions import RELEASED
 from node.formats.fhir.patient_matching import demographics_of
+from node.hospital.access_log.anomaly_rules import AnomalyReviewScope
 from node.hospital.access_log.store import AccessLogStorageError
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.supply_chain.serials import placeholder_serials
@@ -141,6 +142,10 @@ def test_a_recall_shows_telephone_numbers_only_with_an_entry_in_the_patients_acc
 
         lines = services.access_log.page(encode_did(PIA.key)).waiting
         assert sorted(line.what for line in lines) == ["medicines or devices", "telephone numbers for a recall"]
+        # The search for privacy cases gets only the look at her numbers.
+        with services.access_log.reading(AnomalyReviewScope(0, None)) as reader:
+            searched = [row[4] for _, _, rows in reader.patients(lambda _: True) for row in rows]
+        assert searched == ["telephone numbers for a recall"]
 
     at_the_counter(tmp_path, work)
 
