@@ -303,6 +303,7 @@ class PatientAccessReport:
     unproved_charts: list[str] = field(default_factory=list)
     is_whole: bool = True
     is_withheld: bool = False
+    starts_within_day: bool = False
     possible_exports: list[str] = field(default_factory=list)
     proofs: dict[tuple[str, str], list[LogPage]] = field(default_factory=dict)
     zone: Zone = None
@@ -353,6 +354,7 @@ def fetch_access_report(session: Session, path: str, query: Query) -> PatientAcc
         logs |= {(each.member, each.patient): each for each in covered if not before or not each.names}
         possible_exports += page.possible_exports or ()
         if page.next is None:
+            zone = hospital_zone(session)
             return PatientAccessReport(
                 entries=entries,
                 logs=[*logs.values()],
@@ -360,11 +362,17 @@ def fetch_access_report(session: Session, path: str, query: Query) -> PatientAcc
                 is_whole=page.history_from <= 1,
                 is_withheld=page.withheld,
                 possible_exports=possible_exports,
-                zone=hospital_zone(session),
+                starts_within_day=_starts_within_day(query, zone),
+                zone=zone,
             )
         if before is not None and page.next >= before:
             raise CareTraceError("node.bad_answer", "the access list's pagination loops", exit_code=Exit.UNVERIFIED)
         before = page.next
+
+
+def _starts_within_day(query: Query, zone: Zone) -> bool:
+    start = query.get("from")
+    return bool(start) and local_time(str(start), zone)[11:19] != "00:00:00"
 
 
 def build_listing_auth_query(session: Session, key: Key, patient: str) -> dict[str, str]:
@@ -695,6 +703,8 @@ def _trail_coverage(session: Session, found: PatientAccessReport, *, is_short: b
         yield "Some accesses may be hidden from you."
     if not found.is_whole:
         yield "This node lacks old blocks. Ask the node of another member for earlier accesses."
+    if found.starts_within_day and found.logs:
+        yield "Not listed: a look that is logged once a day, if its first came earlier. Give --from only the day."
     if times := ", ".join(map(_format_minute, found.possible_exports)):
         yield f"Possibly also: a study exported your records at {times} UTC, by an entry from before this period."
 

@@ -25,7 +25,7 @@ from node.servers.api.security_log import SecurityLog
 from node.servers.api.server import require_in_service
 from node.servers.api.signatures import CallerConcurrencyLimiter, RequestSignatureVerifier
 from node.servers.api.staff_access_events import StaffAccessLogger, StaffRoleUser
-from node.servers.api.traces import Trace, trace_of
+from node.servers.api.traces import ABOUT_RECORDS_IN_BODY, Trace, trace_of
 
 
 class NodeAuthenticator(Authenticator):
@@ -105,6 +105,8 @@ class OperatorAuthenticator(NodeAuthenticator):
             request.scope["office"] = StaffRoleUser(staff_role, operator)
         if route and not route.anybody and (viewer := viewer_in_header(request, self._services)):
             enforce_view_policy(route.view, request, viewer, StateWithDisclosurePermits(self._services.ledger))
+        if route and route.name in ABOUT_RECORDS_IN_BODY:
+            request.scope["body"] = await read_whole_body(request.receive)
         yield
 
 

@@ -5,16 +5,20 @@
 The operator's socket has no login, and its user could read the database anyway. A command says there who uses it: a
 person whose key it has, by a signature, or else the operator in a terminal, by a name that nobody checks. Whatever says
 nothing counts as a script, which patients' lists put behind the people.
+
+The socket checks no route's rule. So a practitioner's signature spares an entry only where the rule would admit them.
 """
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 from urllib.parse import unquote
 
 from starlette.requests import Request
 
 from caretrace.keys.did import DidError, encode_did, is_did, parse_did
+from caretrace.operations.consent import Check
+from caretrace.operations.record import RECORD
 from caretrace.protocol.codes import DELEGATED
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.own_log import ASKER_HEADER, OPERATOR_HEADER, asker_signing_bytes
@@ -29,8 +33,16 @@ from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, Practitioner
 from node.ledger.contracts.signers import may_act_for_patient
 from node.servers.api.named_patients import decoded_response, ids_in, may_name_patients, patients_among
+from node.servers.api.responses import ProblemError, decode_json
 from node.servers.api.routes import Route
-from node.servers.api.traces import Trace, trace_of
+from node.servers.api.rule_context import AuthorizationContext, Caller
+from node.servers.api.traces import (
+    ABOUT_RECORDS_IN_BODY,
+    UNFILTERED_ON_SOCKET,
+    UNTRACED_FOR_PRACTITIONERS,
+    Trace,
+    trace_of,
+)
 
 log = logging.getLogger("caretrace.own_log")
 
@@ -59,15 +71,14 @@ class ResponseLogger:
         Raises:
             VaultError: they cannot be stored, and the response must not be sent.
         """
-        parameters = {**request.query_params, **request.path_params}
-        if owner := self._patient_of_record(request.path_params.get("record", "")):
-            parameters["patient"] = owner
+        parameters: dict[str, object] = {**request.query_params, **request.path_params}
+        parameters["owners"] = [*self._patients_of_records(route, request)]
         if not (may_name_patients(response_body) or any(ids_in(parameters))):
             return
         asker = self._asker(request)
         if asker is None:
             return
-        trace = trace_of(route, is_practitioner=asker.is_practitioner)
+        trace = trace_of(route, is_practitioner=self._is_spared_as_practitioner(asker, route, request))
         if trace not in (Trace.REQUIRED, Trace.IF_POSSIBLE):
             return
         what = route.reveals.noted_as
@@ -80,13 +91,42 @@ class ResponseLogger:
                 raise
             log.error("%s was answered without an entry in the access log: %s", route.name, error)
 
-    def _patient_of_record(self, record: str) -> str | None:
-        if not IdKind.RECORD.is_id(record):
-            return None
-        entry = RECORDS.get(self._services.ledger.state, IdKind.RECORD.parse(record))
-        return encode_did(entry.patient) if entry else None
+    def _patients_of_records(self, route: Route, request: Request) -> Iterator[str]:
+        """Yield whose records a request asks about."""
+        records = [request.path_params.get("record", "")]
+        if route.name in ABOUT_RECORDS_IN_BODY:
+            check = decode_json(request.scope["body"], Check)
+            records = [check.record, *check.records]
+        state = self._services.ledger.state
+        entries = (RECORDS.get(state, IdKind.RECORD.parse(each)) for each in records if IdKind.RECORD.is_id(each))
+        return map(encode_did, {entry.patient for entry in entries if entry})
 
-    def _to_log(self, asker: _Asker, what: str, parameters: Mapping[str, str], response_body: bytes) -> set[str]:
+    def _is_spared_as_practitioner(self, asker: _Asker, route: Route, request: Request) -> bool:
+        """Tell whether the caller has got only what practitioners get without an entry."""
+        if not asker.is_practitioner or route.name not in UNTRACED_FOR_PRACTITIONERS:
+            return False
+        # A login or a signed request has passed the route's rule. A record's details are on this machine's ledger.
+        if "caller" in request.scope or asker.did is None or route.name == RECORD.name:
+            return True
+        services = self._services
+        person = PEOPLE.get(services.ledger.state, asker.did)
+        if route.name in UNFILTERED_ON_SOCKET or route.people is None or not isinstance(person, Practitioner):
+            return False
+        context = AuthorizationContext(
+            caller=Caller(asker.did, person),
+            path=request.path_params,
+            query=request.query_params,
+            body=request.scope.get("body", b""),
+            ledger=services.ledger,
+            time_ms=services.wall_ms(),
+            member=services.custodian.member,
+        )
+        try:
+            return route.people(context)
+        except ProblemError:
+            return False
+
+    def _to_log(self, asker: _Asker, what: str, parameters: Mapping[str, object], response_body: bytes) -> set[str]:
         named = [*ids_in(parameters, _ACTOR_FIELDS), *ids_in(decoded_response(response_body), _ACTOR_FIELDS)]
         # A list that is polled ends here, before the ledger is asked about each patient.
         new = self._daily.not_logged(asker.viewer, what, named, self._services.wall_ms())

@@ -95,6 +95,12 @@ UNTRACED_FOR_PRACTITIONERS = frozenset(
     }
 )
 
+UNFILTERED_ON_SOCKET = frozenset({"POST /v1/patient-names/find", "POST /v1/patient-names/show"})
+"""On the node's socket, these tell a practitioner all that they tell the operator. So they are logged there."""
+
+ABOUT_RECORDS_IN_BODY = frozenset({"POST /v1/consents/check"})
+"""Neither their address nor their response need name the patient."""
+
 NEVER_REFUSED = frozenset(
     {
         # A restriction begins with these lists.
@@ -120,8 +126,8 @@ NEVER_REFUSED = frozenset(
     }
 )
 
-READS_BY_POST = frozenset({"POST /fhir/Consent/_search", "POST /v1/consents/check", "POST /v1/messages/list"})
-"""The searches for a name are not among them, because an emergency begins with one."""
+READS_BY_POST = frozenset({"POST /fhir/Consent/_search", "POST /v1/messages/list"})
+"""The searches for a name and the check of a read are not among them, because an emergency needs them."""
 
 
 def trace_of(route: Route, *, is_practitioner: bool = False) -> Trace:

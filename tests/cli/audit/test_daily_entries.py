@@ -9,10 +9,11 @@ from unittest.mock import patch
 import pytest
 import trio
 
+from caretrace.client.times import rfc3339_from_ms
 from caretrace.keys.did import encode_did
 from cli.options import current_os_user_name
 from node.hospital.access_log.days import start_of_local_day_ms
-from node.hospital.access_log.entries import DAILY
+from node.hospital.access_log.entries import DAILY, EHR, LEDGER, group_by_person_and_day
 from node.hospital.access_log.store import AccessLogStorageError
 from tests.cli.conftest import enrol
 from tests.support.audit_trail_ledger import holder
@@ -92,6 +93,31 @@ def test_her_own_commands_on_the_nodes_machine_leave_none(north: North) -> None:
     north.type(f"record get {north.record} --as pia --out {north.network.folder / 'own.json'}")
 
     assert north.entries() == []
+
+
+def test_a_check_of_a_read_is_logged_although_it_names_only_the_record(north: North) -> None:
+    ben = encode_did(holder(north.network, "ben").key)
+
+    north.type(f"consent check --record {north.record} --to {ben} --purpose TREAT {north.operators_wallet}")
+
+    assert north.entries() == [("program", "consents")]
+
+
+def test_a_list_that_starts_within_a_day_says_that_it_may_lack_a_daily_entry(north: North) -> None:
+    day_ms = start_of_local_day_ms(north.network.chain.time_ms, None)
+
+    lists = [north.network.run(*LOOKS, "--from", rfc3339_from_ms(day_ms + hour * HOUR_MS)).stdout for hour in (0, 5)]
+
+    assert ["logged once a day" in each for each in lists] == [False, True]
+
+
+@pytest.mark.parametrize(("role", "rows"), [("physician", 1), ("operator", 2)])
+def test_an_operator_who_states_a_readers_name_does_not_vanish_behind_the_read(role: str, rows: int) -> None:
+    both = {"time": "2027-01-04T09:00:00Z", "member": "north", "action": "read", "outcome": "ok", "actor_name": "Ben"}
+    read = both | {"origin": LEDGER, "actor": "did:key:ben", "served": "ab", "transaction": "cd"}
+    logged = both | {"origin": EHR, "actor": "ef", "actor_role": role, "what": "consents", "line": "01"}
+
+    assert len(group_by_person_and_day([read, logged], lambda time: time[:10])) == rows
 
 
 def test_a_script_is_listed_behind_the_people(north: North) -> None:

@@ -179,6 +179,20 @@ def test_looks_and_corrections_go_into_the_access_log_and_never_onto_the_ledger(
     in_the_theatre(tmp_path, work)
 
 
+@pytest.mark.parametrize("command", ["implants", f"implants --patient {did(ROSA)}", f"lot --gtin {GTIN} --lot H1"])
+def test_a_command_that_names_who_has_an_implant_leaves_an_entry_in_her_access_log(tmp_path, command):
+    async def work(theatre: Theatre) -> None:
+        await theatre.record("H01", ROSA)
+        theatre.command(RECALL)
+        log = theatre.node.access_log
+        log.forget([did(ROSA)])
+
+        assert did(ROSA) in json.dumps(theatre.command(command))
+        assert [each.role for each in log.entries_of([did(ROSA)]).lines] == ["program"]
+
+    in_the_theatre(tmp_path, work)
+
+
 def test_after_ten_days_an_unused_device_leaves_its_patient_but_stays_out_of_stock(tmp_path):
     async def work(theatre: Theatre) -> None:
         entry = await theatre.record("H01", ROSA)

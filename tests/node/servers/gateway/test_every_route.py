@@ -453,6 +453,29 @@ async def test_each_route_leaves_an_entry_for_each_kind_of_caller_or_is_in_the_m
     assert {route.name for by_route in hers for route, roles in by_route.items() if any(roles)} == set()
 
 
+@pytest.mark.slow
+async def test_on_the_socket_a_practitioner_is_spared_an_entry_only_for_what_concerns_them(clinic: Clinic) -> None:
+    ids = clinic.ids
+    clinic.chain.enrol(CARA, "north")
+    check = {"requester": encode_did(BEN.key), "record": ids["record"], "purpose": "TREAT"}
+    requests = {
+        "his team": ("GET", f"/v1/care-teams/{ids['team']}", None),
+        "his check": ("POST", "/v1/consents/check", check),
+        "a search": ("POST", "/v1/patient-names/find", {"number": NUMBER}),
+        "her name": ("POST", "/v1/patient-names/show", {"patients": [DID]}),
+    }
+    log = clinic.node.access_log
+    logged = {BEN.name: set[str](), CARA.name: set[str]()}
+    async with operating(services_of(clinic.node, clinic.chain), clinic.node.folder / "operator.sock") as socket:
+        for who in (BEN, CARA):
+            for name, (method, path, body) in requests.items():
+                log.forget([DID])
+                assert (await socket.request(method, path, json=body, headers=clinic.asker(who)())).is_success
+                logged[who.name] |= {name for _ in log.entries_of([DID]).lines}
+
+    assert logged == {"ben": {"a search", "her name"}, "cara": {*requests}}
+
+
 @dataclass
 class Secret:
     """What the patient hides from relatives: the ``ids`` to ask for, and the ``words`` that no answer may have."""
