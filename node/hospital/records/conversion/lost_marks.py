@@ -4,7 +4,13 @@ A sender's later list gives each fact that it omits a new version. If that list 
 newest version is lost, although its own original is restored. The node then registers the restored version again.
 
 A lost version may also have corrected, stopped or withdrawn the fact, and then the restored one must not return. Only
-its length is on the ledger. So every lost version must be exactly as long as the restored one with or without a mark.
+its length is on the ledger, so these rules decide:
+
+* Every lost version is exactly as long as the restored one with or without a mark.
+* A correction can keep the length, as from 5 mg to 2 mg. So at least one of the versions has a mark.
+* A list that names a medicine again may have such a new dose. So a medicine returns without a mark only if every lost
+  version has one. With a mark, it does not count as current.
+
 Readers keep a gap for the lost list, and sending that again brings its marks back.
 """
 
@@ -119,28 +125,42 @@ def _has_lost_only_marks(components: IngestComponents, versions: list[bytes], re
         return False
     content = b"".join(components.held.content(restored, require_record(state, restored)))
     resource = msgspec.json.Decoder(float_hook=Decimal).decode(content)  # A dose of 0.50 keeps its length.
-    lengths = {len(encode_resource(each)) for each in _with_any_mark(resource)}
-    outlines = map(components.held.knowledge().outline, later)
-    return all(each is not None and each.size_bytes in lengths for each in outlines)
+    outlines = [*map(components.held.knowledge().outline, later)]
+    lengths = [each.size_bytes for each in outlines if each is not None]
+    return len(lengths) == len(later) and _differs_only_in_marks(resource, {*lengths})
 
 
-def _with_any_mark(resource: Json) -> Iterator[Json]:
-    """Yield a listed fact without a list's mark, and with a mark of each length. Yield nothing for another fact."""
-    if LIST not in values_at(resource, "meta.extension.url"):
-        return
-    for plain in _without_mark(resource):
-        fact = ClinicalFact(resource=plain, key=())
-        # The lost list has probably named an allergy.
-        if fact.type == "AllergyIntolerance" and is_no_known_allergy(fact.concept):
-            return
-        yield plain
-        for kind, date, is_relisted in product(_LIST_KINDS, _LIST_DATES, (False, True)):
-            yield mark_omitted(fact, ListSnapshot(kind, date, [], [], []), is_relisted=is_relisted)
+def _differs_only_in_marks(restored: Json, lost_lengths: set[int]) -> bool:
+    if LIST not in values_at(restored, "meta.extension.url"):
+        return False
+    forms = [ClinicalFact(resource=each, key=()) for each in _without_mark(restored)]
+    fact = forms[0]
+    if fact.type == "AllergyIntolerance" and is_no_known_allergy(fact.concept):
+        return False  # The lost list has probably named an allergy.
+    plain = {len(encode_resource(each.resource)) for each in forms}
+    marked = {len(encode_resource(each)) for form in forms for each in _with_each_mark(form)}
+    if not lost_lengths <= plain | marked:
+        return False
+    if _has_mark(restored):
+        return True
+    if fact.type.startswith("Medication"):
+        return lost_lengths <= marked
+    return not lost_lengths.isdisjoint(marked)
+
+
+def _has_mark(resource: Json) -> bool:
+    return OMITTED in values_at(resource, "extension.url")
+
+
+def _with_each_mark(fact: ClinicalFact) -> Iterator[Json]:
+    """Yield a fact with a mark of each length."""
+    for kind, date, is_relisted in product(_LIST_KINDS, _LIST_DATES, (False, True)):
+        yield mark_omitted(fact, ListSnapshot(kind, date, [], [], []), is_relisted=is_relisted)
 
 
 def _without_mark(resource: Json) -> Iterator[Json]:
     """A marked medicine no longer tells its status, so it has several forms."""
-    if OMITTED not in values_at(resource, "extension.url"):
+    if not _has_mark(resource):
         yield resource
         return
     plain = resource | {

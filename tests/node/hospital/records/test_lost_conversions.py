@@ -193,11 +193,15 @@ async def test_a_restored_fact_whose_mark_was_removed_after_the_backup_is_served
     assert await statuses(town) == {"Warfarin": "unknown", "Ramipril": "active"}
 
 
-async def test_a_restored_fact_that_a_lost_list_had_changed_stays_a_gap(town):
+@pytest.mark.parametrize("was_omitted", [False, True], ids=["at once", "after an omission"])
+@pytest.mark.parametrize("dosage", [b"every Monday", b"never"], ids=["longer", "equally long"])
+async def test_a_restored_fact_that_a_lost_list_had_changed_stays_a_gap(town, dosage, was_omitted):
     await town.ingest(summary(1, "Warfarin", "Ramipril"))
-    changed = summary(2, "Warfarin", "Ramipril").replace(b"daily", b"every Monday", 1)
+    changed = summary(3, "Warfarin", "Ramipril").replace(b"daily", dosage, 1)
 
     async with lost_in_a_restore(town):
+        if was_omitted:
+            await town.ingest(summary(2, "Ramipril"))
         await town.ingest(changed)
 
     assert await town.search("MedicationStatement") == ["Ramipril daily", "gap"]
