@@ -1,6 +1,23 @@
 """Stores committed blocks, and finds what is in them: transactions by id, trails, and receipts.
 
-A block that ended its epoch also has a link to the next validator set. The links form the chain of epochs.
+A block is five entries under its height: header, certificate, result, *envelopes* (the signed transactions) and
+*outcomes* (what each of them did). ``storage.database`` shows the keys. A block that ended its epoch also has a link to
+the next validator set. The links form the chain of epochs. To *stage* is to add entries to a batch, which the caller
+writes. So a block and its indexes reach the disk together.
+
+There are three indexes:
+
+* The transaction index gives the height and position of an id. Receipts are not stored, but built from that block.
+* A *seen* list has the ids of one block that expire in the same minute. An expired transaction cannot be replayed, so
+  its list can be deleted. These lists also fill a filter in memory, which spares most new ids a search on disk.
+* A *trail* lists the outcomes that concern one *subject*, such as a patient or a record.
+
+Outcomes are stored as they are encoded, with one exception. That of a disclosure repeats the ids in its transaction, so
+it is compressed with the envelope as the dictionary. Readers always get the original bytes.
+
+Example: a transaction that expires at 12:07:30 has position 3 in block 90. The index maps its id to (90, 3), and the
+list (12:07, 90) has the id. If block 90 is pruned while that list exists, the index keeps the id with only the height.
+So a replay is still refused, although no receipt can be built.
 """
 
 import zlib

@@ -1,9 +1,24 @@
 """The ledger of a node: all certified blocks, their results and the state, in one database.
 
+The *head* is the last committed block. A block's *result* has the roots of the state and of the outcomes, and its
+*certificate* is a quorum's signatures over block and result. ``history`` is a Merkle tree over all blocks, of which
+only the peaks are stored. ``history_from`` is the lowest stored block. It is above 1 after a snapshot or pruning, and a
+read below it raises ``HistoryIncompleteError``, so that a missing block is not taken for "nothing happened".
+
 A block is committed in one synced batch, so that after a crash the ledger contains either all of the block or nothing
-of it. Opening the ledger checks everything that the next block builds on: the network, the head's certificate, the
-links of the last headers, the history, and the hashes of the state against the certified root. The entries of the state
-are checked before they are used (``storage.state``). ``storage.integrity`` checks everything.
+of it. The copies in memory change only after that write. Opening the ledger checks everything that the next block
+builds on: the network, the head's certificate, the links of the last 64 headers, the history, and the hashes of the
+state against the certified root. The entries of the state are checked before they are used (``storage.state``).
+``storage.integrity`` checks everything.
+
+The last section proves that a patient's audit trail is complete (docs/spec/trail.md). There, a *head* is the end of a
+hash chain over the patient's outcomes: their count and a digest, kept in the state. A *place* is an outcome's height
+and its index in the block. A *mark* is the head before an outcome. It is stored in the trail's index, so that a page
+need not hash the trail from its beginning.
+
+Example: a trail has five outcomes, and a client asks for the newest two. The page has outcomes 4 and 5, the mark of
+outcome 4, and a certified proof of the head. The client hashes both outcomes onto the mark, and must get the head. The
+next older page must in turn end at that mark.
 """
 
 from collections.abc import Iterator, Mapping

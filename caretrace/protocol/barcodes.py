@@ -1,4 +1,27 @@
-"""Reads and writes the data on a pack: GS1 barcodes, Digital Links and EPC URIs, also as scanners distort them."""
+"""Reads and writes the data on a pack: GS1 barcodes, Digital Links and EPC URIs, also as scanners distort them.
+
+GS1 data is a list of *elements*. Each has an application identifier (AI) and a value. On a pack, 01 is the product
+number (GTIN), 10 the lot, 17 the expiry and 21 the serial number. Every form is read into the same ``Elements``, so
+that they can be compared. A *carrier* is the text of a barcode or a link:
+
+| form | example |
+|---|---|
+| printed | ``(01)09506000134352(10)AB(21)7`` |
+| scanned | ``010950600013435210AB``, the character ``GROUP_SEPARATOR``, and ``217`` |
+| Digital Link | ``https://id.gs1.org/01/09506000134352/10/AB/21/7`` |
+
+``read_carrier`` and ``read_epc`` are strict, and raise an error. Text from a real scanner needs more, and has two kinds
+of *reading*:
+
+* An *exact reading* only undoes another notation, such as ``<GS>`` for the separator, the labels ``PC:`` and ``SN:``,
+  or the German IFA format.
+* A *guess* assumes that a setting is wrong, and names this ``Fault``: lost separators, Caps Lock, or another keyboard
+  layout. A wrong guess may name another valid pack, so callers must compare guesses with the ledger.
+
+Example: a scanner drops the separator above, and sends ``010950600013435210AB217``. The exact reading is the lot
+``AB217`` without a serial number. A guess is the lot ``AB`` with the serial number ``7``. The text cannot tell which is
+right.
+"""
 
 # ruff: noqa: RUF001 - letters of other alphabets look like Latin ones.
 
@@ -290,7 +313,7 @@ def _escaped_in_epc(text: str) -> str:
 
 # --- Scanned text -----------------------------------------------------------------------------------------------------
 # A scanner or its computer may have changed the text. Callers must compare guesses with the ledger, as
-# ``node.servers.api.product`` does.
+# ``node.servers.api.scanning`` does.
 
 
 Fault = Literal["scan.separators", "scan.caps_lock", "scan.letter_case", "scan.keyboard"]

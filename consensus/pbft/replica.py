@@ -1,7 +1,25 @@
 """The rules of PBFT: voting on a block, changing the view, timeouts, catching up and restarting (docs/spec/pbft.md).
 
-``PbftReplica`` passes each event to its rule, so start there to follow one. The rules are functions that change the
-``PbftState`` of ``consensus.pbft.state``, and add effects to it.
+Validators agree on one block at a time, although up to f of 3f + 1 may lie. The *head* is the last committed block.
+Only the height above it is voted on, and ``state.slot`` has what is known about that height. The *host* is the node
+around the replica, and does all I/O. ``PbftReplica`` passes each event to its rule, so start there to follow one. The
+rules change the ``PbftState`` of ``consensus.pbft.state``, and add effects for the host to it.
+
+The primary proposes a block. Each backup has its host check the block, and votes PREPARE. With a quorum of these votes
+the block is *prepared*. A replica that has also executed it votes COMMIT, and a quorum of COMMITs commits it. Proposals
+name transactions by their hashes (*leaves*); the transactions themselves are the *bodies*.
+
+* A vote or a VIEW-CHANGE is a *promise*. It is synced to the vote log before it is sent, because a replica that forgot
+  it in a crash could contradict itself. ``persist`` returns a *token*, which the message names in ``after``.
+* A COMMIT also signs the result of execution. So the commit certificate proves the state too.
+* A replica that has left a view never votes in it again. It votes in a later view once it has *entered* it.
+* A new view opens on the highest head (``base``) in a quorum's VIEW-CHANGEs. If they show a prepared block above that,
+  the view must propose the one of the highest view again (``selected``): somebody may have committed it.
+* A replica *halts* if it may have forgotten a promise. It then follows the others without voting.
+
+Example: of A, B, C and D, the primary A proposes block X at height 8, and then crashes. B has seen a quorum prepare X.
+B, C and D time out and ask for view 1, and B's VIEW-CHANGE contains that certificate. So view 1 opens with base 7, and
+its primary must propose X again.
 """
 
 from collections.abc import Callable, Iterable

@@ -1,7 +1,26 @@
 """The rules of Raft: voting on a block, reads, elections, timeouts, catching up and restarting (docs/spec/raft.md).
 
-``RaftReplica`` passes each event to its rule, so start there to follow one. The rules are functions that change the
-``RaftState`` of ``consensus.raft.state``, and add effects to it.
+A majority of validators agrees on one block at a time. Validators may crash, but must not lie. ``RaftReplica`` passes
+each event to its rule, so start there to follow one. The rules change the ``RaftState`` of ``consensus.raft.state``,
+and add effects for the *host*, the node that does all I/O.
+
+The code shares its names with PBFT: a term is a ``view``, and its leader is the ``primary``. A term is ``entered`` once
+its leader is known to be elected. A replica *binds* itself to a term by logging that it will vote in no lower one. A
+message with ``after`` waits until such a record is synced.
+
+This differs from the Raft paper:
+
+* The log has at most one entry above the last committed block (the *head*): the ``accepted`` block. So a replica's
+  ``log_position`` is the height of its head and the term in which it last voted above it.
+* A follower acknowledges a block with a signed COMMIT to all validators, after it has executed and logged the block. A
+  majority of COMMITs of one term is the commit certificate, which outsiders can verify.
+* Term t belongs to the validator at position t mod n. So candidates never split the votes of a term.
+* A new leader writes no empty entry. If it has accepted a block, it proposes that again in its own term.
+* An idle network has no election timer. That runs only while a commit or a leader is awaited (``progress_due``).
+
+Example: of A, B and C, the leader A proposes block X at height 8 in term 0. B accepts it. A commits it with B's vote,
+and crashes before the others learn that. C never got X, so B refuses to support C: (7, -1) is below its own (7, 0). B
+wins term 1 with C's support, and proposes X again.
 """
 
 from typing_extensions import override

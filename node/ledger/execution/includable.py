@@ -1,8 +1,25 @@
 """Which transactions may become pending, and which of them a block may contain. Both are pure, and share their checks.
 
-What a block may contain depends only on the previous block's state, not on earlier transactions of the same block: if
-those make a transaction invalid, its outcome is a refusal. The caller verifies signatures. A backup compares a block's
-time with its clock once, when the header arrives (docs/spec/block.md, Valid).
+*Admission* is one node's decision to keep a transaction pending. It guarantees nothing, and may be stricter for the
+node's own clients. *Inclusion* is a rule of the ledger, on which all validators must agree (docs/spec/transaction.md).
+An *includable* transaction need not succeed: its contract may refuse it, and the block then records that refusal. The
+*payer* is the member whose quota a transaction uses. *Urgent* transactions, such as revocations, come first in a block.
+
+``InclusionChecker`` (in variables: ``screen``) is the one definition of inclusion. It has three users, so that an
+honest primary is neither refused nor blamed:
+
+* The primary selects pending transactions. One that only lacks room, or is too early, stays pending (``_WAITS``). One
+  that has expired, for example, is dropped.
+* A backup checks a proposed block. A single transaction that is not includable makes the block invalid.
+* After a commit, a node looks for pending transactions that the block should have had, to detect censorship.
+
+What a block may contain depends on the previous block's state and on the block's limits, but not on what its earlier
+transactions change. So a block can be checked without executing it. The caller verifies signatures. A backup compares a
+block's time with its clock once, when the header arrives (docs/spec/block.md, Valid).
+
+Example: a patient grants a consent and revokes it at once, so that both transactions are pending. The revocation is
+urgent: it would run first and be refused, and the consent would stay. So the primary includes the grant, and leaves the
+revocation for the next block. That does not count as censorship.
 """
 
 import re

@@ -1,10 +1,23 @@
-"""The network of one node: it sends, receives and publishes messages, by member name.
+"""The network of one node: it sends, receives and publishes messages, by member name (docs/spec/transport.md).
 
-Only members can connect: the handshake identifies a peer by the key that it proves to hold, and rejects everybody else.
-A peer that misbehaves is disconnected, with the reason. An error in one of this node's handlers ends the node.
+``PeerNetwork`` has one ``PeerLink`` for each other member, and offers three ways to talk:
 
-``PeerNetwork`` has one ``PeerLink`` for each peer, and ``ConnectionAcceptor`` accepts their connections. ``Gossip`` and
-its ``GossipRouter`` carry published messages.
+* A *channel* carries messages one way, without acknowledgement. They are lost if the connection ends or a queue is
+  full, so senders repeat what still matters when a peer connects (``on_connected``).
+* A *service* answers a request with one response.
+* A *topic* carries signed gossip to all members, also to those without a direct connection to the publisher. ``Gossip``
+  and ``GossipRouter`` subclass libp2p's GossipSub, mostly to work around its defects.
+
+Only members can connect. The handshake identifies a peer by the node key that it proves to hold, and
+``ConnectionAcceptor`` rejects everybody else. A *muxer* is such a connection, which carries many streams.
+
+Each error is either the peer's or ours. A handler raises ``PeerFaultError`` for something that no honest peer sends.
+The peer is then *dropped*: disconnected with the reason, and refused for a while. Any unexpected exception in a handler
+is our bug, and ends the node. The library would only log it, so ``_crash`` passes it to a task of our own.
+
+Example: south publishes an invalid announcement, and east forwards it to this node. The topic's handler raises
+``PeerFaultError``. This node does not forward the message, and drops south, whose signature it has. East stays
+connected.
 """
 
 import logging

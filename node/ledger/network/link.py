@@ -1,4 +1,24 @@
-"""The link to one peer: keeps one connection to it, for its channels and requests."""
+"""The link to one peer: keeps one connection to it, for its channels and requests (docs/spec/transport.md).
+
+A link lasts as long as the peer is a member with the same node key, while connections come and go. A connection is a
+``Muxer``: it is encrypted, its peer is identified, and it carries many streams. If another member relays it, ``via`` is
+that member's name.
+
+A connection has one of three origins: this link dials the peer, this link dials through a relay, or the peer dials. All
+go to ``hold``, which makes the connection the current one, opens the channels, and cleans up when it ends. The link
+counts as connected (*up*) only once all channels are open.
+
+* Both sides dial, because a firewall may let only one of them through. So two connections can exist for a moment. Both
+  sides choose by the same rule (``_make_current``); otherwise each could close the one that the other keeps.
+* A relay is used only after both sides have failed to dial. The link keeps trying the direct way meanwhile.
+* The pause between dials doubles after each failure, and also after a connection that ended at once.
+* A peer that misbehaves is *dropped*: it is disconnected, and *barred* from connecting. By default that lasts 10 s, and
+  doubles with each repetition up to 300 s.
+
+Example: north and south dial each other at the same moment, and both succeed. Both keep the connection that north
+opened, because "north" is the lower name. An hour later, south's machine restarts and dials again. If north still has
+the dead connection, the new one replaces it.
+"""
 
 import logging
 import math

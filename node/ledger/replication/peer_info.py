@@ -1,6 +1,22 @@
 """What nodes tell each other about themselves: whether they vote, their release, their address and their run id.
 
-None of this has an effect on the ledger.
+These are four independent exchanges. Each answers peers' requests, and asks a peer when it connects. None of them has
+an effect on the ledger. Only addresses are signed and stored; the rest is a peer's claim, kept in memory.
+
+* *Presence* is whether a node votes, and the time on its clock. A connected validator may not be voting, so readiness
+  cannot just count connections. This is also polled every 10 s. The code calls a non-voting peer a *follower*.
+* *Program* is a node's release, and the newest protocol version that it supports.
+* A *move* is a member's new address, signed with its node key and numbered. The highest number wins. The signature lets
+  any member pass a move on, but none forge it (docs/spec/addresses.md).
+* A *run* is one start of a node, with a random id. An id that returns after another one shows that two machines use the
+  same key, because a restart never repeats an id.
+
+An older release may refuse a service with ``NO_SUCH_SERVICE``. That is no fault. A peer that sends a malformed
+presence, release, address or run id is disconnected.
+
+Example: north moves to a new address while south is offline. North signs move 1, and sends it to east. When south
+returns, it dials north's old address in vain, but reaches east. East passes the move on. South verifies it with north's
+key on the ledger, and dials the new address.
 """
 
 import logging

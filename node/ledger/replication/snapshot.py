@@ -1,6 +1,25 @@
 """Lets a node begin with a snapshot: transfers the state in parts (docs/spec/snapshot.md).
 
-``history`` then fetches the blocks below it.
+A new node, or one that is far behind, fetches the state of one height instead of executing all blocks. This module has
+both sides of the transfer, and ``storage.snapshot`` verifies and stores the data. ``history`` then fetches the blocks
+below the snapshot. A fetch has three steps:
+
+1. Members send *offers*. An offer is a manifest (in the specification: a *foundation*) with a certified header and the
+   hash of each part. A certificate proves that a state is real, but not that it is recent. So the node needs f + 1
+   offers, of which one is honest, and chooses the highest.
+2. It fetches the *parts*, up to 4,096 subtrees of the state, from four members at a time. Each part is verified by its
+   hash, and kept if the fetch is interrupted.
+3. It fetches the *seen* lists: the ids of recent transactions, without which it could not refuse a replay.
+
+The result is a folder beside the ledger, which replaces the ledger when the node restarts. The fetch gives up after
+three rounds without a new part. A member that has failed to send is ``_slow``: it is asked last, and its offer is
+chosen only if no other is left.
+
+The serving side *holds* a view of its database at the offered height. That keeps overwritten values on its disk, so it
+holds at most two, and each expires.
+
+Example: east offers height 900, and north and south offer 905. The node chooses 905. East can still send each part
+whose hash is the same at both heights. The other parts, and the seen lists, come from north and south.
 """
 
 import logging
