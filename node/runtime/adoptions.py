@@ -1,6 +1,25 @@
 """Imports the backups that ``caretrace vault adopt`` has left in the home, once this member is the successor.
 
-Each step can be repeated, and replaces nothing that this member has. So after a crash the node just begins again.
+In a *merger*, the members vote that one hospital (the *successor*) takes over another (its *predecessor*). The ledger
+then gives the successor the duties, but the data is only in the predecessor's backup. The command unpacks that into
+``adopted/MEMBER.SET``. Here it is opened as the home ``old``, and merged into the running node's ``own`` data. The
+import waits for the vote and for a current ledger. The ledger must also confirm that the backup's key was the
+predecessor's.
+
+The order matters:
+
+1. The predecessor's tombstones are carried out in the backup, so that no patient whom it has forgotten returns.
+2. Logins, key boxes and the staff list are imported.
+3. The store's tables are merged by ``Stage``, each as its declaration says (``at_merger``). Restrictions such as
+   opt-outs come before the data keys, because a record can be served as soon as its key is here.
+4. Mail addresses, the access log and goods follow. Then the backup is removed.
+
+Each step can be repeated, and replaces nothing that this member has. So after a crash the node just begins again. Until
+the import is done, the node answers no erasure request for that predecessor (``adopting``), because the backup may
+still have the key.
+
+Example: north succeeds south, with south's backup of Monday. On Tuesday, south had erased one record. The ledger says
+so, and the record is not *inherited*: north does not import its key, and removes its ciphertext.
 """
 
 import logging

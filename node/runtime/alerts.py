@@ -1,6 +1,15 @@
 """Operator alerts: a vote, a backup, missing records or older clients need attention.
 
-The API calls an alert a ``Duty``, and lists them as ``duties``.
+An alert is something that a person should do while the node keeps serving. It never affects readiness. The API calls an
+alert a ``Duty``, and lists them as ``duties``. Each has a code from ``node.conditions`` (``kind``), a text (``what``)
+and a remedy (``do``).
+
+The list is not stored. It is computed on each request from the ledger's state and from what other components have
+found, so an alert ends when its cause does. A backup may be made by another process, so the monitor reads the home's
+status files (*notes*) every 15 seconds. It also runs the node's scheduled backups, and the watch over the home's files.
+
+Example: the last backup is three days old, so the list has ``backup_old``. The operator runs
+``caretrace backup create``, which writes the status file. The alert is gone once the monitor has read that.
 """
 
 from collections.abc import Callable, Iterator, Sequence

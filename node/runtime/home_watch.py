@@ -1,8 +1,20 @@
 """Detects missing and damaged data in a home. ``node.hospital.records.store.scrubbing`` does this for records.
 
-It compares the files with their inventory every 15 seconds. At each start and once a day, it reads those that
-``file_check_schedule`` chooses. ``store_watch`` checks the rows of the store. The keys of goods are checked at a
-fixed pace, which continues after a restart.
+Some data is rarely read, so its loss could stay unnoticed until the last good backup has expired. Reading all of it is
+slow, so the checks have different paces:
+
+* Every 15 seconds, ``quick_check`` compares the files with their *inventory*, the list of what the home should have. It
+  also checks again the files, rows and keys that were damaged, and collects all findings in ``losses``.
+* At each start and once a day, the watch reads the files that ``file_check_schedule`` chooses.
+* ``store_watch`` checks the rows of the store. The *keys of goods*, with which the member holds its stock, are checked
+  here, 500 a minute. Both passes continue after a restart.
+
+Each finding is a ``DataLoss``, and becomes an operator alert. Its ``line`` is its name in two files of the home. The
+watch writes ``missing-files.txt``, from which it remembers damaged rows and keys after a restart. The operator writes
+``lost-files.txt``, to *accept* a loss as final. A loss without a line cannot be accepted.
+
+Example: row 812 of the store no longer decrypts, so ``missing-files.txt`` gets the line ``row 812``. The alert ends
+when the row is restored from a backup, or when the operator adds that line to ``lost-files.txt``.
 """
 
 import re

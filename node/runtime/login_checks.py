@@ -1,6 +1,19 @@
-"""The checks of logins behind ``caretrace doctor`` and ``caretrace login test``. They need no running node.
+"""The checks of logins behind ``caretrace doctor``, ``login test`` and ``setup login``. They need no running node.
 
-It must not import ``wiring`` or ``node.servers.api``: they load the rest of a node.
+Staff log in at the hospital's OpenID Connect *provider*. A node refuses a token at its first broken rule, so an
+operator would find one mistake at a time. These checks apply the node's own rules (``UserTokenValidator``) one by one,
+and continue after a failure. Each result is ``good``, ``doubtful`` (a warning) or ``bad``, with a remedy.
+
+A test of the browser login does what the staff pages do: it redeems the code, checks the token, and renews it. Then it
+revokes the refresh token. Nobody is enrolled. The *proof* is the token that the node would get: the access token if
+that is meant for the gateway, and otherwise the ID token. During setup, ``_sample`` first looks at the login to find
+the settings that this provider needs, such as the claim with the roles.
+
+Example: a token has the group ``Doctors``, and the settings map only ``doctors``. The check ``roles`` is bad, names the
+group, and says to add it with the same capitals. The report still shows whether the signature and the lifetime are
+good.
+
+This module must not import ``wiring`` or ``node.servers.api``: they load the rest of a node.
 """
 
 import dataclasses

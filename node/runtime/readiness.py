@@ -1,6 +1,21 @@
-"""Decides whether a node is ready: it is a member, votes, has a quorum and the newest blocks, and can use its disks.
+"""Decides whether a node is ready: it is a member, votes if it should, has a quorum, the newest blocks and its disks.
 
-Supervisors restart on readiness, so no other condition affects it. Commands up to 0.9.0 search these texts for phrases.
+Load balancers route by readiness (``/readyz``), so only faults that keep this node from serving affect it. Commands up
+to 0.9.0 search these texts for phrases, so take care when you reword one.
+
+A validator is *reached* if it is connected, and a *voter* if it has also not said that it does not vote. A node is
+*shut out* if it is not a member, or if the members refuse its key. There are four questions, which differ on purpose:
+
+| method | asked for | says |
+|---|---|---|
+| ``conditions`` | readiness and the status | each fault, also of a disk, with its remedy |
+| ``is_connected`` | verdicts on packs | a quorum of voters is reached, and at most two known blocks are missing |
+| ``may_be_behind`` | each request | the state may be old: not connected, or starting, or stalled |
+| ``why_no_quorum`` | people who wait for a commit | too few validators are left, and that is likely to last |
+
+Example: two of four validators stop. As soon as their connections end, this node has the fault ``no_quorum``, and may
+be behind. But they may only be restarting, so ``why_no_quorum`` stays empty for 20 seconds. Only after two minutes does
+the fault mention a reopening of the ledger.
 """
 
 import shlex

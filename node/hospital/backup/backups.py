@@ -1,6 +1,23 @@
 """Creates, verifies and restores backups of a home. The node may keep running while a backup is created.
 
-A member restores its own backup into a new home. A successor adopts the backup of the member that it replaces.
+One backup is a *set*, named by its time. Sets share one folder (``sets`` shows its layout), and most of its files. A
+set has an encrypted *archive* of the home's keys, settings and other files, a copy of the custody store
+(``store_copy``), and *blobs*: the ciphertexts of large records, unless a bucket has them. It has no ledger and no vote
+log. Backups are encrypted to public keys (*recipients*), so only reading them needs a secret (*identities*).
+
+* A set copies the data keys before the blobs. A record's ciphertext is stored before its key, so each copied key finds
+  its ciphertext. The set's manifest is written last, and makes the set count.
+* A damaged record or file is left out and reported, because the rest still needs a backup. But a home without its disks
+  or its key file is refused: such sets would in time replace the complete ones.
+* Expiry never removes the newest readable set, or the last set with a file that the newest one lacks. Shared files go
+  when no set needs them, but not while any set is unreadable.
+* A member *restores* its own set into an empty home. The settings are written last, so an interrupted restore cannot be
+  started as a node. The node has forgotten its votes, so it does not vote until it has new keys.
+* A successor *adopts* the set of the member that it replaces. The set is only unpacked here, without the old signing
+  keys. ``node.runtime.adoptions`` imports it.
+
+Example: Monday's set has 1,000 blobs. By Tuesday, 20 large records were added and one was erased. Tuesday's set copies
+20 blobs, and lists 1,019. The erased record stays in the folder, with its key, until Monday's set expires.
 """
 
 import errno

@@ -1,7 +1,23 @@
 """Copies the custody store into a folder of backups, and makes a store from such a copy.
 
-Rows never change, so each is copied once. The key file says which rows count, so no list of deletions is needed. Only
-the key file is secret. It is encrypted in chunks, which sets share, and an erased key expires with its last set.
+The store has encrypted rows, each in a numbered *slot*, and a key file with one key for each slot
+(``node.hospital.vault.store``). Its copy in a backup (a *set*) lists two kinds of file, which sets share:
+
+* A *segment* has the rows of a range of slots, encrypted as they are. Rows never change and slots only grow, so a
+  backup adds only the rows after the last segment of the set that it *continues*.
+* A *piece* (a chunk) has up to 8,192 keys of the key file, with zeros for removed rows. Only the pieces are secret, so
+  they are encrypted to the backup's recipients. A piece is written again if its keys or the recipients have changed.
+
+A restore keeps exactly the rows whose key is not zeros. So no list of deletions is needed, and an erased row becomes
+unreadable when the last set with its key expires.
+
+A backup continues only a set that the database has recorded, because a restored store uses later slots again for other
+rows. It copies all full segments first. Only then does it lock the key file, for the last rows and the keys, so that
+erasures wait briefly. It decrypts each new row, and each old row whose piece has changed, to report damage.
+
+Example: Monday's set has the slots up to 20,000, and so three pieces. By Tuesday, row 100 is erased and 500 rows are
+new. Tuesday's set writes one segment, and the first and the third piece. Row 100 stays in Monday's segment, but only
+Monday's first piece can decrypt it.
 """
 
 import os

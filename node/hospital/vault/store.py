@@ -1,8 +1,24 @@
 """The custody store: named rows that can be erased for good. One process writes, with any number of threads.
 
-Rows never change: a new value is a new row with a new key. The store is created by its first write. Where a row is
-missing, the store reads the file that an earlier release may have left (``migration``). A call that meets a
-damaged database rebuilds it (``store_repair``), and continues.
+It has a hospital's data keys, patients' names and small records (docs/spec/store.md). SQLite may keep deleted bytes. So
+each row is encrypted with its own key from a separate key file, and an erasure overwrites that key.
+
+A row's *name*, such as ``letter-0a1b``, usually begins with its *kind*. The database finds the row by its *tag*: a hash
+of the kind, and then a keyed hash of the name. So the rows of one kind are a range of tags. A row's *slot* is both its
+row id and the position of its key in the key file.
+
+* Rows never change, and slots only grow: a new value is a new row with a new key. So backups and other readers find
+  what is new by its slot.
+* The slot of a replaced or removed row goes into the table ``dead``. ``purge`` overwrites these keys, but syncs the
+  database first: otherwise a power failure could bring back a row without its key.
+* A row that does not decrypt is read again before it counts as damaged, because a writer may just have replaced it.
+* A call that meets a damaged database rebuilds it (``store_repair``), and continues. If that fails, a search that finds
+  nothing raises an error: "no row" could mean "this patient has not objected".
+* The first write creates the store. Where a row is missing, the store reads the file of that name which an earlier
+  release may have left (``migration``).
+
+Example: a row is in slot 41. ``change`` writes its new value into slot 97, and lists 41 in ``dead``. The old value
+could still be recovered from the disk until the next ``purge`` overwrites key 41. ``erase`` removes and purges at once.
 
 All calls block on a disk. Each may raise ``DiskMissingError`` or ``VaultUnreachableError``, and a write may raise
 ``VaultFullError``.
