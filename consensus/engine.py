@@ -362,6 +362,10 @@ class Engine(Protocol):
     def may_vote(self) -> bool:
         """Whether this replica has finished its start and has not halted."""
 
+    @property
+    def commit_vote_height(self) -> int:
+        """The highest block that this replica has committed, or has voted to commit. 0 before its start."""
+
 
 class Signer(Protocol):
     """Signs and checks votes. Deterministic."""

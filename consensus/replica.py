@@ -564,6 +564,15 @@ class Replica(ABC, Generic[StateT]):
         return self.state.may_vote
 
     @property
+    def commit_vote_height(self) -> int:
+        """The highest block that this replica has committed, or has voted to commit. 0 before its start."""
+        if self._state is None:
+            return 0
+        # A COMMIT of an earlier view counts too: it may be part of a certificate that this replica has not seen.
+        voted = (height for is_commit, _, height in self._state.votes if is_commit)
+        return max(voted, default=self._state.head.height)
+
+    @property
     def heights(self) -> Mapping[str, int]:
         """The last committed height that each other validator has reported. For display only."""
         return {self._members.names[position]: height for position, height in self.state.heights.items()}

@@ -37,6 +37,7 @@ from node.ledger.replication.chain import Blockchain, NewlyCommittedBlock
 from node.ledger.replication.driver import ConsensusDriver
 from node.ledger.replication.pace import AdaptiveBatchSize
 from node.ledger.replication.wire import (
+    ASK_COMMIT_VOTE_HEIGHT,
     BLOCKS_BYTES_MAX,
     BLOCKS_REQUEST,
     BLOCKS_RESPONSE,
@@ -349,6 +350,8 @@ class BlockSync:
                 blocks.append(encoded)
                 size += len(encoded)
                 await trio.lowlevel.checkpoint()
+        if request.from_height == ASK_COMMIT_VOTE_HEIGHT:
+            head_height = max(head_height, self._driver.engine.commit_vote_height)
         return encode(BlocksResponse(head_height, tuple(below[:REOPENINGS_MAX]), tuple(blocks)))
 
     def _answer_bytes_max(self, peer: str) -> int:

@@ -3,15 +3,15 @@
 A node that was just cut off has no sign that it is behind, so only an answer from the others can tell. A validator
 *confirms* if it reports a height that this node has reached. The node is up to date once a quorum confirms.
 
+* A validator also reports a block that it has only voted to commit. A receipt needs such votes from a quorum, but only
+  one node may have seen them all. Two quorums share an honest validator, so no block with a receipt is missed.
 * Silence never counts: it is what a partition looks like.
 * Nobody waits for the rest. So a validator that is down, or reports a height that does not exist, delays nothing.
 * One that reports too little is only one of the quorum. The others still report the blocks that they have.
-* This node counts itself only if it validates, because an observer is part of no quorum.
+* This node counts itself by the same rule, and only if it validates, because an observer is part of no quorum.
 
 Example: north has block 7, east reports 7, south 9, and west is silent. North and east are two of the three that are
 needed. As soon as north has fetched block 9, south is the third.
-
-Validators report what they have committed. A block that fewer than a third of them have committed so far can be missed.
 """
 
 from collections import defaultdict
@@ -21,10 +21,17 @@ from functools import partial
 
 import trio
 
-from caretrace.protocol.codec import UINT_MAX, DecodeError, encode
+from caretrace.protocol.codec import DecodeError, encode
 from node.ledger.network.peers import PeerMessaging, PeerRequestError
 from node.ledger.replication.chain import Blockchain, NewlyCommittedBlock
-from node.ledger.replication.wire import BLOCKS_RESPONSE, BLOCKS_SERVICE, BlocksRequest, BlocksResponse
+from node.ledger.replication.wire import (
+    ASK_COMMIT_VOTE_HEIGHT,
+    ASK_COMMITTED_HEIGHT,
+    BLOCKS_RESPONSE,
+    BLOCKS_SERVICE,
+    BlocksRequest,
+    BlocksResponse,
+)
 
 GIVE_UP_S = 3.0
 # How often a waiting request looks for new connections, and for blocks that have not arrived by themselves.
@@ -39,12 +46,19 @@ class QuorumHeightCheck:
     """Lets a request wait until a quorum of validators has confirmed this node's height."""
 
     def __init__(
-        self, chain: Blockchain, network: PeerMessaging, validates: Callable[[], bool], hint: Callable[[str], None]
+        self,
+        chain: Blockchain,
+        network: PeerMessaging,
+        own_report: Callable[[], int | None],
+        hint: Callable[[str], None],
     ) -> None:
-        """``hint`` is called with a peer that claims to have blocks which this node lacks."""
+        """``own_report`` returns the height that this node would report, or None if it does not validate.
+
+        ``hint`` is called with a peer that claims to have blocks which this node lacks.
+        """
         self._chain = chain
         self._network = network
-        self._validates = validates
+        self._own_report = own_report
         self._hint = hint
         self._changed = trio.Event()
         self._turns = defaultdict[str, trio.Semaphore](partial(trio.Semaphore, REQUESTS_AT_ONCE_MAX))
@@ -52,11 +66,12 @@ class QuorumHeightCheck:
 
     async def confirm(self) -> int | None:
         """Ask each validator once. Return this node's height when a quorum has confirmed it, or None after a while."""
+        own = self._own_report()
         asked = set[str]()
         responses = dict[str, BlocksResponse]()
         with trio.move_on_after(GIVE_UP_S):
             async with trio.open_nursery() as nursery:
-                while not self._is_confirmed(responses):
+                while not self._is_confirmed(own, responses):
                     # A validator may connect meanwhile, or get its seat in a block that arrives.
                     for validator in _connected_validators(self._chain, self._network) - asked:
                         asked.add(validator)
@@ -66,17 +81,19 @@ class QuorumHeightCheck:
                     if idle.cancelled_caught:
                         self._fetch_claimed_blocks(responses)
                 nursery.cancel_scope.cancel()
-        return self._chain.head.height if self._is_confirmed(responses) else None
+        return self._chain.head.height if self._is_confirmed(own, responses) else None
 
     async def _ask(self, validator: str, responses: dict[str, BlocksResponse]) -> None:
         async with self._turns[validator]:
-            await _ask_height(validator, self._chain, self._network, GIVE_UP_S, responses)
+            await _ask_height(validator, ASK_COMMIT_VOTE_HEIGHT, self._chain, self._network, GIVE_UP_S, responses)
         self._wake()
 
-    def _is_confirmed(self, responses: dict[str, BlocksResponse]) -> bool:
+    def _is_confirmed(self, own: int | None, responses: dict[str, BlocksResponse]) -> bool:
         validators = self._chain.ledger.validators
         others = sum(self._has_reached(responses[name]) for name in validators.names & responses.keys())
-        return others + self._validates() >= validators.quorum
+        # A block that has arrived meanwhile may have taken this node's seat.
+        is_counted = own is not None and own <= self._chain.head.height and self._own_report() is not None
+        return others + is_counted >= validators.quorum
 
     def _has_reached(self, response: BlocksResponse) -> bool:
         # After a reopening that this node has missed, the same height can be another block.
@@ -107,7 +124,9 @@ async def wait_for_quorum_height(chain: Blockchain, network: PeerMessaging) -> N
     while reached() < chain.ledger.validators.quorum - 1:
         async with trio.open_nursery() as nursery:
             for validator in _connected_validators(chain, network) - responses.keys():
-                nursery.start_soon(_ask_height, validator, chain, network, HEIGHT_TIMEOUT_S, responses)
+                nursery.start_soon(
+                    _ask_height, validator, ASK_COMMITTED_HEIGHT, chain, network, HEIGHT_TIMEOUT_S, responses
+                )
         await trio.sleep(LOOK_AGAIN_S)
 
 
@@ -116,10 +135,14 @@ def _connected_validators(chain: Blockchain, network: PeerMessaging) -> set[str]
 
 
 async def _ask_height(
-    peer: str, chain: Blockchain, network: PeerMessaging, timeout_s: float, responses: dict[str, BlocksResponse]
+    peer: str,
+    question: int,
+    chain: Blockchain,
+    network: PeerMessaging,
+    timeout_s: float,
+    responses: dict[str, BlocksResponse],
 ) -> None:
     """Add a peer's response, if it sends one. Every release has this service."""
-    # Higher than any chain, so that the response contains no block.
-    request = encode(BlocksRequest(UINT_MAX, chain.ledger.validators.epoch))
+    request = encode(BlocksRequest(question, chain.ledger.validators.epoch))
     with suppress(PeerRequestError, DecodeError):
         responses[peer] = BLOCKS_RESPONSE.decode(await network.request(peer, BLOCKS_SERVICE, request, timeout_s))

@@ -8,7 +8,7 @@ from typing import Annotated
 import msgspec
 
 from caretrace.protocol.block import Certificate, Header
-from caretrace.protocol.codec import Bytes32, Form, Uint, Value, encode
+from caretrace.protocol.codec import UINT_MAX, Bytes32, Form, Uint, Value, encode
 from caretrace.protocol.epochs import ReopenedLink
 from caretrace.protocol.transaction import ENVELOPE_BYTES_MAX
 from storage.snapshot import (
@@ -56,6 +56,12 @@ class NewHead(Value, frozen=True):
     header: Header
     certificate: Certificate
     leaves: _Leaves = ()
+
+
+# Two values of ``BlocksRequest.from_height`` that are higher than any chain, so that the response has only a height.
+ASK_COMMITTED_HEIGHT = UINT_MAX
+ASK_COMMIT_VOTE_HEIGHT = UINT_MAX - 1
+"""The response also counts a block that the node has only voted to commit. Releases up to 0.12.1 do not count it."""
 
 
 class BlocksRequest(Value, frozen=True):

@@ -9,9 +9,12 @@ from typing import Any
 import pytest
 import trio
 
-from caretrace.protocol.block import EngineName
+from caretrace.protocol.block import EngineName, VoteType
 from caretrace.protocol.codec import encode
 from caretrace.protocol.genesis import Parameters
+from consensus.engine import Event, MessageReceived
+from consensus.pbft.state import MESSAGE
+from consensus.votes import Vote
 from node.ledger.network.peers import PeerStatus, PeerUnreachableError
 from node.ledger.replication.quorum_height import GIVE_UP_S, QuorumHeightCheck
 from node.ledger.replication.wire import BlocksResponse
@@ -58,9 +61,9 @@ class Surroundings:
         for listener in self.listeners:
             listener(None)
 
-    def check(self, *, validates: bool = True, hint: Callable[[str], None] = lambda _: None) -> QuorumHeightCheck:
+    def check(self, *, own: int | None = OWN, hint: Callable[[str], None] = lambda _: None) -> QuorumHeightCheck:
         both: Any = self
-        return QuorumHeightCheck(both, both, lambda: validates, hint)
+        return QuorumHeightCheck(both, both, lambda: own, hint)
 
 
 @pytest.mark.usefixtures("autojump_clock")
@@ -86,7 +89,7 @@ async def test_a_height_is_confirmed_by_a_quorum_without_waiting_for_the_rest(
     around = Surroundings(reports)
     began = trio.current_time()
 
-    height = await around.check(validates=validates).confirm()
+    height = await around.check(own=OWN if validates else None).confirm()
 
     has_waited = trio.current_time() - began >= GIVE_UP_S
     assert (height, has_waited) == ((OWN, False) if is_confirmed else (None, True))
@@ -99,6 +102,15 @@ async def test_a_node_that_is_behind_fetches_the_claimed_blocks_and_is_then_conf
 
     assert await around.check(hint=lambda _: around.commit_up_to(9)).confirm() == 9
     assert sorted(around.asked) == ["east", "south"]
+
+
+@pytest.mark.usefixtures("autojump_clock")
+async def test_a_node_that_has_voted_to_commit_a_block_counts_itself_only_once_it_has_that_block() -> None:
+    around = Surroundings({"east": 7, "south": 7})
+
+    assert await around.check(own=8).confirm() is None
+    around.commit_up_to(8)
+    assert await around.check(own=8).confirm() == 8
 
 
 @pytest.mark.usefixtures("autojump_clock")
@@ -138,4 +150,42 @@ async def test_validators_and_observers_are_confirmed_while_one_validator_is_dow
 
             assert [await is_confirmed(node) for node in (*nodes, observer)] == [True] * 4
     for node in (*nodes, west, observer):
+        node.close()
+
+
+def keep_from_committing(node: WiredNode, witness: str) -> None:
+    """Lose each COMMIT on its way to a node, and all that the witness tells its engine."""
+    post = node.driver.post
+
+    def post_unless_lost(event: Event) -> None:
+        if isinstance(event, MessageReceived):
+            message = MESSAGE.decode(event.data)
+            if event.peer == witness or (isinstance(message, Vote) and message.kind is VoteType.COMMIT):
+                return
+        post(event)
+
+    node.driver.post = post_unless_lost  # type: ignore[method-assign]
+
+
+@pytest.mark.network
+@pytest.mark.slow
+async def test_a_block_that_only_one_validator_has_committed_is_not_missed(tmp_path: Path) -> None:
+    genesis = make_genesis(Parameters(rotation_blocks=0))
+    nodes = [WiredNode(name, genesis, tmp_path / name) for name in NAMES]
+
+    async with running(*nodes):
+        await order(nodes[0], registration(genesis, 1))
+        await until(lambda: are_level(nodes))
+        # A primary would announce its block.
+        witness = next(node for node in nodes if node.name != node.engine.primary)
+        others = [node for node in nodes if node is not witness]
+        for node in others:
+            keep_from_committing(node, witness.name)
+        await order(witness, registration(genesis, 2))
+        height_of_receipt = witness.height
+
+        confirmed = await others[0].confirm_height()
+
+        assert confirmed is None or confirmed >= height_of_receipt
+    for node in nodes:
         node.close()
