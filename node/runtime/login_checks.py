@@ -9,7 +9,7 @@ revokes the refresh token. Nobody is enrolled. The *proof* is the token that the
 that is meant for the gateway, and otherwise the ID token. During setup, ``_sample`` first looks at the login to find
 the settings that this provider needs, such as the claim with the roles.
 
-Example: a token has the group ``Doctors``, and the settings map only ``doctors``. The check ``roles`` is bad, names the
+Example: a token has the group "Doctors", and the settings map only "doctors". The check ``roles`` is bad, names the
 group, and says to add it with the same capitals. The report still shows whether the signature and the lifetime are
 good.
 
