@@ -1,9 +1,24 @@
 """Fetches new blocks that the others have committed without this node, and checks their certificates.
 
-A node that is far behind fetches the state instead (``node.ledger.replication.snapshot``) and restarts on it.
+``BlockSync`` fetches blocks, and serves them to others. It learns in two ways that this node is behind:
 
-A block is applied only if a quorum of its epoch's validators has signed it, every transaction's signature is valid, and
-executing it gives the certified result.
+* ``want``: a verified certificate proves that a height exists. It comes from the consensus engine, or from a primary's
+  gossiped announcement of its newest block. The node asks the *holders*, the peers that should have the blocks, until
+  it has reached that height.
+* ``hint``: a peer may be ahead, but nothing proves it. For example, its message is of a later epoch, whose validators
+  this node does not know yet. Hints are followed at most once a second, so a false one costs little.
+
+No peer is trusted. A block is applied only if a quorum of its epoch's validators has signed it, every transaction's
+signature is valid, and executing it gives the certified result. A response may also bring a reopening, which starts an
+epoch without a block. So progress is measured by ``_place``, which is height and epoch together.
+
+A node fetches the state instead (``node.ledger.replication.snapshot``), and restarts on it, if it is far behind or if
+the peers no longer store its next block. Observers get no votes, so they fetch every block: see the last section.
+
+Example: a validator at height 100 receives north's announcement of block 140. It verifies the certificate, and asks
+north for the blocks from 101 on. North sizes its responses to take about two seconds each. If block 120 comes with a
+forged certificate, the node keeps the blocks up to 119, and disconnects north. It still wants 140, and keeps asking the
+holders.
 """
 
 import logging
@@ -410,7 +425,7 @@ HOLD_S = 5.0
 HELD_TIMEOUT_S = HOLD_S + 10.0
 # How long the feeder may take after another neighbour has reported a block.
 LATE_S = 0.15
-# The shortest time between requests for blocks. A peer answers 100 requests a second, and custody needs some of them.
+# The shortest time between requests for blocks. A peer limits the requests a second, and custody needs some of them.
 FEED_EVERY_S = 0.02
 # The shortest time between two requests to a neighbour, if the first has failed.
 NEIGHBOUR_RETRY_S = 1.0
