@@ -7,6 +7,7 @@
 // A *job* is the patient's wish. It is stored before anything is sent, and removed after the last step, so a closed page
 // loses none. pages/unfinished.js shows the jobs that are left, and finishes them when the node is confirmed.
 // That can be days later. A job then ends only what was made until its `untilMs`: she may have shared again on purpose.
+// A job has ids, but no names: it outlasts a sign-out, and the next user of the browser can read it.
 import { ask, nowS } from './node.js';
 import { tried } from './outbox.js';
 

@@ -59,7 +59,7 @@ function card(here, member, copies, canTakeBack) {
   const unsigned = kept.filter(({ record }) => !signed.has(record));
   const takeBack = doing(async () => {
     say(words('app.signing'));
-    const wish = { kind: 'copies', of: member, subject: { member, name: hospital } };
+    const wish = { kind: 'copies', of: member, subject: { member } };
     const isFinished = await restrict(here, wish, () => takeBackAll(here, member, unsigned), takeBackListed).finally(() => here.show());
     say(isFinished ? words('copies.done', { hospital }) : words('unfinished.said'), !isFinished);
   });

@@ -8,6 +8,7 @@ import { doing, h, say, troubleWords } from './view.js';
 /** @typedef {import('../js/restrictions.js').Job} Job */
 
 const AGAIN_S = 5;
+const UNNAMED = '…';
 
 /** @type {Record<Job['kind'], () => Promise<import('../js/restrictions.js').SendRest>>} */
 const SEND_REST = {
@@ -20,6 +21,9 @@ const SEND_REST = {
 
 let isWorking = false;
 
+/** @param {Element} article */
+const contentOf = (article) => [article.getAttribute('data-unfinished'), article.textContent];
+
 /**
  * Draw the signed-in person's jobs into `place`, now and whenever one is left. `refresh` shows the page again.
  * @param {any} here
@@ -31,9 +35,10 @@ export function watchJobs(here, place, refresh) {
 
   async function draw() {
     if (left().length) await loadMoreWords().catch(() => null); // The next round tries again.
-    const shown = [...place.querySelectorAll('article')].map(({ dataset }) => dataset.unfinished);
+    const names = new Map(await Promise.all(left().map(async (job) => /** @type {const} */ ([job.key, await recipientOf(here, job)]))));
+    const cards = left().map((job) => card(here, job, names.get(job.key) ?? UNNAMED, draw));
     // Drawing the same cards again would take the focus away, and make screen readers repeat them.
-    if (String(shown) !== String(left().map(({ key }) => key))) place.replaceChildren(...left().map((job) => card(here, job, draw)));
+    if (String([...place.children].map(contentOf)) !== String(cards.map(contentOf))) place.replaceChildren(...cards);
     place.hidden = !place.childElementCount;
   }
 
@@ -86,11 +91,28 @@ async function finish(here, job) {
 }
 
 /**
+ * Name whom a job is about. If the name does not load, the next round tries again.
  * @param {any} here
  * @param {Job} job
+ */
+async function recipientOf(here, { kind, of: recipient }) {
+  if (!recipient || (kind !== 'stop' && kind !== 'copies')) return UNNAMED;
+  try {
+    const { nameOf } = await import('./sharing/recipients.js');
+    if (recipient.startsWith('did:')) await here.names.look([recipient]);
+    return nameOf(here, recipient);
+  } catch {
+    return UNNAMED;
+  }
+}
+
+/**
+ * @param {any} here
+ * @param {Job} job
+ * @param {string} who
  * @param {() => Promise<void>} draw
  */
-function card({ names, hospitals }, job, draw) {
+function card({ names, hospitals }, job, who, draw) {
   /** @type {string[]} */
   const members = hospitals.hospitals.map((/** @type {{ member: string }} */ { member }) => member);
   const others = members.filter((member) => member !== hospitals.member).slice(0, 3);
@@ -101,7 +123,7 @@ function card({ names, hospitals }, job, draw) {
   return h('article', { class: 'card alarm stack', 'data-unfinished': job.key },
     h('div', { class: 'tight' },
       h('p', { class: 'kind' }, words('unfinished.title')),
-      h('p', {}, words(`unfinished.${job.kind}`, { who: job.subject.name })),
+      h('p', {}, words(`unfinished.${job.kind}`, { who })),
       h('p', { class: 'soft' }, words('unfinished.goesOn', { hospital: names.hospital(hospitals.member) })),
       others.length > 0 && h('p', { class: 'soft' }, words('unfinished.elsewhere', { hospitals: names.hospitals(others) }))),
     h('div', { class: 'row' }, h('button', { class: 'give-up', onclick: giveUp }, words('waiting.giveUp'))));

@@ -179,6 +179,7 @@ def test_a_page_that_finishes_later_leaves_a_consent_that_she_has_given_since(ne
         phone.press(".stop-now")
         phone.see("#said", "This is not finished")
         phone.see("[data-unfinished]", "East Hospital")
+        assert "Hospital" not in phone.run("return JSON.stringify(localStorage)")
         until_ms = phone.run(
             "return JSON.parse(Object.entries(localStorage).find(([key]) => /unfinished/.test(key))[1]).untilMs"
         )

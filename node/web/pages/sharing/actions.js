@@ -35,16 +35,15 @@ export const exclude = ({ me, network, patient }, denied) => commit(me, network,
  * @param {any} here
  * @param {AccessList} shown
  * @param {string} recipient
- * @param {string} name what the page calls them
  */
-export function stopSharing(here, shown, recipient, name) {
+export function stopSharing(here, shown, recipient) {
   async function stopShown() {
     await revokeAll(here, shown.consentsTo(recipient).flatMap(withCopies));
     // A grant can be revoked only once it has committed. One that fails either gives no access, or stays pending in the list.
     const pending = pendingGrants(here.me, shown.account.charts).filter(({ recipients, isGivenUp }) => !isGivenUp && recipients.includes(recipient));
     await Promise.allSettled(pending.map((entry) => finish(here.me, here.network, entry)));
   }
-  return restrict(here, { kind: 'stop', of: recipient, subject: { recipient, name } }, stopShown, stopListed);
+  return restrict(here, { kind: 'stop', of: recipient, subject: { recipient } }, stopShown, stopListed);
 }
 
 /**

@@ -170,7 +170,7 @@ export function isStopping({ me }, list, recipient) {
  */
 function stopping(here, list, recipient, { isIdle, mayStayByRule }) {
   async function stop() {
-    if (!await stopSharing(here, list, recipient, nameOf(here, recipient))) {
+    if (!await stopSharing(here, list, recipient)) {
       await here.show();
       say(words('unfinished.said'), true);
       return;
