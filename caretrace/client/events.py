@@ -1,7 +1,7 @@
 """Follows the blocks that a node commits (``GET /v1/events``)."""
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Protocol, TypeVar
 
 from caretrace.client.errors import CareTraceError, Exit
@@ -20,13 +20,21 @@ class _Block(Protocol):
 B = TypeVar("B", bound=_Block)
 
 
-def stream_blocks_until_node_stops(node: NodeClient, after: int | None, block_type: type[B]) -> Iterator[B]:
+def stream_blocks_until_node_stops(
+    node: NodeClient, after: int | None, block_type: type[B], on_open: Callable[[], None]
+) -> Iterator[B]:
     """Yield the blocks above a height, or else the new ones, until the node stops.
+
+    ``on_open`` is called at the node's first message, which does not wait for a block.
 
     Raises:
         CareTraceError: the node is not reachable, or does not have these blocks.
     """
-    return filter(None, _messages(node, after, block_type))
+    for number, block in enumerate(_messages(node, after, block_type)):
+        if number == 0:
+            on_open()
+        if block is not None:
+            yield block
 
 
 def follow_blocks(node: NodeClient, after: int, block_type: type[B], retry_for_s: float) -> Iterator[B]:

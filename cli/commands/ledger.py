@@ -11,6 +11,7 @@ from msgspec import UNSET
 
 from caretrace.answers.events import BlockEvents
 from caretrace.answers.ledger import LedgerDamage, LedgerReport, PruningReport
+from caretrace.client.behind import describe_old_state, known_until
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.events import stream_blocks_until_node_stops
 from caretrace.client.http import Json, convert_response, run_node_job
@@ -332,10 +333,18 @@ def stream_new_blocks(session: Session, from_height: int | None, count: int | No
 
     With --json, each line is one block. To continue later, use --from with the height after the last block.
     """
+
+    def warn_if_behind() -> None:
+        """Say it now, because a node without a quorum sends no block, and the command may never end."""
+        if moment := known_until(session):
+            session.feedback.note(describe_old_state(session, moment, format_local_time))
+        session.freshness.known_until = None  # Each block that follows is whole, and names its own time.
+
     next_height = from_height
     after = None if from_height is None else from_height - 1
     try:
-        for number, block in enumerate(stream_blocks_until_node_stops(session.node, after, _Block), start=1):
+        blocks = stream_blocks_until_node_stops(session.node, after, _Block, warn_if_behind)
+        for number, block in enumerate(blocks, start=1):
             fields = msgspec.to_builtins(block)
             answer = CommandResult(fields, _block_text(convert_response(fields, BlockEvents)))
             if number == count:

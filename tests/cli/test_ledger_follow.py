@@ -1,4 +1,4 @@
-"""``ledger follow`` says how to continue when its node has gone."""
+"""``ledger follow`` says if its node may be behind, and how to continue when the node has gone."""
 
 import json
 
@@ -22,3 +22,14 @@ def test_the_hint_names_the_height_after_the_last_whole_block(tmp_path, end, exi
 
     assert done.returncode == exit_code
     assert "caretrace ledger follow --from 8" in done.stderr
+
+
+def test_a_node_that_may_be_behind_is_named_before_any_block_comes(tmp_path):
+    (tmp_path / "config.toml").write_text('name = "north"\nsocket = "node.sock"\n')
+    head = HEAD.replace(b"OK\r\n", b"OK\r\nCareTrace-Known-Until: 2026-11-03T12:00:00.000Z\r\n")
+    opening = b": blocks above 7\n\n"
+
+    with raw_server(tmp_path / "node.sock", saying(head + b"%x\r\n%s\r\n0\r\n\r\n" % (len(opening), opening))):
+        done = caretrace("ledger", "follow", "--node", str(tmp_path), folder=tmp_path)
+
+    assert done.stderr.count("may be missing") == 1

@@ -54,7 +54,7 @@ def newest_block(network: Operated) -> datetime:
 # --- Every result says it ---------------------------------------------------------------------------------------------
 
 NOT_RUN = {
-    "ledger follow": "it does not end",
+    "ledger follow": "it does not end, and says it when it begins",
     "ledger prune": "these nodes cannot prune",
     "web": "it does not end, and its pages say it",
 }
@@ -99,7 +99,10 @@ def test_every_reading_command_says_that_its_node_may_be_behind(network, monkeyp
     assert {"consent list", "consent check", "practitioner show", "record list", "members list"} <= {*marked}
 
 
-@pytest.mark.parametrize("line", ["consent list --patient pia", "audit patient pia", "consent show c-aaaaaaaa"])
+@pytest.mark.parametrize(
+    "line",
+    ["consent list --patient pia", "audit patient pia", "consent show c-aaaaaaaa", "ledger follow --from 1 --count 1"],
+)
 def test_the_warning_appears_once_and_only_during_the_outage(network, line):
     def told() -> str:
         return network.run(*line.split(), "--node", "north").stderr
