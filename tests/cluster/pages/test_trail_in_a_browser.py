@@ -155,7 +155,8 @@ def act_for_her(phone: Browser, network: RunningNetwork, page: str) -> None:
     phone.see("[data-came=ehr]", "Nils Berg")
     phone.press("nav a", "Activity")
     phone.press("#covered.passed summary")
-    phone.see("#covered", "match its seals: 2 of 4")
+    # The fifth entry is the `record show` of north's operator.
+    phone.see("#covered", "match its seals: 2 of 5")
     phone.see("[data-came=ehr]", "Nils Berg")
     phone.press("#others summary")
     phone.see("#others li", "Took back the copy of 1")
