@@ -85,6 +85,8 @@ class SourceStatus(Struct, kw_only=True):
     Appointments, orders and bills count as ``ignored``. ``feed`` accounts for all messages.
     ``inbox_waiting`` and ``inbox_parked`` count those that are not carried out yet.
     ``not_permitted`` are the types that the EHR has refused for the charts in use; null if no chart is in use.
+    ``unknown_record_labels`` and ``unknown_patient_labels`` count the security labels since the start that the node
+    does not know. They protect nothing.
     """
 
     fhir: str | None
@@ -103,6 +105,8 @@ class SourceStatus(Struct, kw_only=True):
     feed: Omittable[FeedCounts] = UNSET
     senders: Omittable[list[FeedSender]] = UNSET
     consent_forms: Omittable[list[ConsentFormCount]] = UNSET
+    unknown_record_labels: Omittable[dict[str, int]] = UNSET
+    unknown_patient_labels: Omittable[dict[str, int]] = UNSET
 
 
 class SourceProblem(Struct, kw_only=True):

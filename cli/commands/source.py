@@ -285,6 +285,8 @@ def show_ehr_sync_status(session: Session, message: str | None) -> CommandResult
         text += f"\n\n{_format_senders(senders)}"
     if found.feed and found.feed.unknown_document_types:
         text += f"\n\n{_format_unknown_types(found.feed.unknown_document_types)}"
+    if found.unknown_record_labels or found.unknown_patient_labels:
+        text += f"\n\n{_format_unknown_labels(found)}"
     if found.consent_forms:
         text += f"\n\n{_format_consent_forms(found.consent_forms)}"
     exit_code = Exit.ERROR if found.outage else Exit.OK
@@ -296,6 +298,15 @@ def _format_unknown_types(counts: dict[str, int]) -> str:
     return (
         f"{format_table(['UNKNOWN DOCUMENT TYPE', 'LETTERS'], rows, '')}\n"
         "Only their text labels these letters. Have TXA-2 sent with its name, or label it in source.sensitive_tests."
+    )
+
+
+def _format_unknown_labels(status: SourceStatus) -> str:
+    labelled = {"records": status.unknown_record_labels or {}, "patients": status.unknown_patient_labels or {}}
+    rows = [[printable(code), on, count] for on, counts in labelled.items() for code, count in sorted(counts.items())]
+    return (
+        f"{format_table(['UNKNOWN SECURITY LABEL', 'ON', 'SEEN'], rows, '')}\n"
+        "These protect nothing. If one should, have it sent as R, or on a record as its topic, such as PSY."
     )
 
 

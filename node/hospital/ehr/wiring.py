@@ -65,7 +65,6 @@ from node.hospital.people.patient_search import PatientSearch
 from node.hospital.people.possible_matches import UnclaimedChartMatchWorker
 from node.hospital.people.unclaimed import PatientRegistrar
 from node.hospital.records.corrections.misfiled import MrnMover
-from node.hospital.records.corrections.stored_letters import StoredLetterLabeller
 from node.hospital.records.ingest.request import IngestComponents
 from node.hospital.records.release.chart_holds import ChartHolds
 from node.settings.config import Config
@@ -109,6 +108,7 @@ class EhrConnector:
         data_keys = ingest.fact_store.data_keys
         mrn_index = ingest.mrn_index
         self._expects_sharing = config.expect_sharing
+        self.unknown_record_labels = ingest.unknown_labels
         intake = EhrIngester(ingest)
         self.client = ehr = EhrClient(home, settings, context.wall_ms, sleep_blocking)
         self.progress = progress = SyncStateStore(data_keys)
@@ -148,7 +148,6 @@ class EhrConnector:
         self.workers: list[Worker[Any]] = [treatments, *self._copying, *([self.upkeep] if system else ())]
         self.workers += [self.coverage.rereads, pulls.opt_outs] if settings.fhir else []
         self.workers += [UndecidedChoiceWorker(context, entries)] if system else []
-        self.workers.append(StoredLetterLabeller(context, ingest))
         self.exports = BulkImporter(ehr, system, data_keys, mrn_index, registrar, intake, pulls, merges, inventories)
         self._connect_feed(home, config, context, ingest)
         self._connect_index(context, config, search, gaps)

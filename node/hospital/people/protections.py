@@ -19,6 +19,7 @@ from node.formats.fhir.privacy_choices import (
 )
 from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.threads import in_thread
+from node.hospital.member.unknown_codes import UnknownCodeCounts
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.release_guard import OPT_OUT_MARK
 from node.hospital.vault.store_marks import mark_store
@@ -59,7 +60,7 @@ def protection_flags_from_ehr(patients: Iterable[dict[str, Any]]) -> dict[str, b
     return {_LABELLED: not LABELS.isdisjoint(patient_security_labels(patients))}
 
 
-def protection_flags_from_delivery(patients: Iterable[dict[str, Any]]) -> dict[str, bool]:
+def _protection_flags_from_delivery(patients: Iterable[dict[str, Any]]) -> dict[str, bool]:
     """Return the flags in delivered Patient resources. Most senders omit labels, so absence clears nothing."""
     codes = patient_security_labels(patients)
     return {_DELIVERED: bool(codes & LABELS)} if codes & (LABELS | _ORDINARY_LABELS) else {}
@@ -79,6 +80,8 @@ class PatientProtections:
 
     Attributes:
         policy: the setting ``source.protected_patients``.
+        unknown_labels: the labels of Patients that neither protect nor are ordinary. Most are harmless, such as
+            ``HTEST``, and an EHR may put one on everybody. So they close no chart, but the operator's status has them.
         on_change: called after ``learn`` has changed a flag.
         on_flagged: called then too, with the MRNs.
     """
@@ -95,7 +98,13 @@ class PatientProtections:
         self._rows = PROTECTIONS.open(data_keys)
         self._wall_ms = wall_ms
         self.policy = policy
+        self.unknown_labels = UnknownCodeCounts()
         self.on_change: Callable[[], None] = lambda: None
+
+    def read_labels(self, patients: Sequence[dict[str, Any]], *, is_delivery: bool = False) -> dict[str, bool]:
+        """Return the flags that a person's Patient resources set or clear, and count their unknown labels."""
+        self.unknown_labels.add(patient_security_labels(patients) - LABELS - _ORDINARY_LABELS - {""})
+        return _protection_flags_from_delivery(patients) if is_delivery else protection_flags_from_ehr(patients)
 
     def policy_for(self, mrns: Iterable[str]) -> ProtectionPolicy:
         """Return what the hospital has decided for the patient with these MRNs; ``open`` if nothing protects them."""

@@ -85,7 +85,7 @@ class EhrRoutes:
             inbox_at_start=ehr.inbox.count_at_start,
             outcomes=dict(ehr.inbox.outcomes),
             ccda_not_converted=ehr.messages.embedded_cda_count,
-            unknown_document_types=dict(ehr.messages.unknown_document_types) or msgspec.UNSET,
+            unknown_document_types=ehr.messages.unknown_document_types.as_dict() or msgspec.UNSET,
         )
         opt_outs = ehr.index.store.opt_outs
         forms = [
@@ -115,6 +115,8 @@ class EhrRoutes:
             delay_seconds=round(figures.delay_s),
             problems=figures.problems,
             consent_forms=forms or msgspec.UNSET,
+            unknown_record_labels=ehr.unknown_record_labels.as_dict() or msgspec.UNSET,
+            unknown_patient_labels=ehr.index.store.registrar.protections.unknown_labels.as_dict() or msgspec.UNSET,
         )
 
     @route(operations.PROBLEMS.name, reveals=DisclosureLevel.IDENTITY)

@@ -27,7 +27,6 @@ from node.hospital.ehr.identity.discovery import sponsor_of_chart
 from node.hospital.member.threads import in_thread
 from node.hospital.people.demographics_store import PatientWithDemographics
 from node.hospital.people.mrn_index import ChangeAttribution
-from node.hospital.people.protections import protection_flags_from_delivery
 from node.hospital.people.unclaimed import IdentityCheck, PatientRegistrationError
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import member_and_predecessors
@@ -74,7 +73,8 @@ class UnclaimedChartRoutes:
         known = await in_thread(lambda: next(filter(None, map(self._names.by_mrn, numbers)), None))
         stated = known.person if known and not body.people else demographics_of(body.people)
         own = self._services.mrn_index.identifying_mrns(numbers)
-        await self._registrar.protections.learn(own, protection_flags_from_delivery(body.people))
+        protections = self._registrar.protections
+        await protections.learn(own, protections.read_labels(body.people, is_delivery=True))
         try:
             did, is_new = await self._registrar.register(numbers, stated)
         except PatientRegistrationError as error:

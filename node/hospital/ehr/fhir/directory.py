@@ -28,7 +28,6 @@ from node.hospital.member.workers import run_jobs_concurrently
 from node.hospital.people.identity_rules import grade_match
 from node.hospital.people.mpi import IndexEffect
 from node.hospital.people.name_requests import PatientQuery
-from node.hospital.people.protections import protection_flags_from_ehr
 from node.hospital.people.unclaimed import PatientRegistrationError
 
 WAIT_S = 1.5
@@ -153,7 +152,8 @@ class EhrPatientDirectory:
         store = self._index.store
         mrns = person.mrns(self._system)
         # Each search reads the labels again, so the other members need not be told at once.
-        store.registrar.protections.set_flags(mrns, protection_flags_from_ehr(person.resources))
+        protections = store.registrar.protections
+        protections.set_flags(mrns, protections.read_labels(person.resources))
         if not mrns:
             log.warning("a search skipped an EHR patient who has no MRN in patient_number_system")
             return False

@@ -21,7 +21,7 @@ from node.hospital.ehr.fhir.sync import ChartSynchroniser
 from node.hospital.ehr.fhir.threads import run_ehr_request
 from node.hospital.member.threads import in_thread
 from node.hospital.people.mrn_index import MrnIndex
-from node.hospital.people.protections import FORGOTTEN, PROTECTED, protection_flags_from_ehr
+from node.hospital.people.protections import FORGOTTEN, PROTECTED
 from node.hospital.people.unclaimed import PatientRegistrar, PatientRegistrationError
 from node.hospital.records.ingest.request import EHR_SYSTEM
 from node.hospital.vault.data_keys import DataKeyStore
@@ -116,7 +116,8 @@ class BulkImporter:
             return ChartImportResult(None, "patient.unknown", nothing)
         # A Patient that was only remembered has no labels.
         if (stated and len(person.ids) == 1) or "meta" in resource:
-            await self._registrar.protections.learn(mrns, protection_flags_from_ehr(person.resources))
+            protections = self._registrar.protections
+            await protections.learn(mrns, protections.read_labels(person.resources))
         await self._synchroniser.opt_outs.learn_from(mrns, person, resources)
         if obstacle := await in_thread(self._obstacle, mrns, is_known):
             return ChartImportResult(None, obstacle, nothing)

@@ -72,7 +72,7 @@ from node.hospital.ehr.sync_triggers import ANY_TIME, RequiredFreshness, SyncTri
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.people.mpi_store import MpiStore
-from node.hospital.people.protections import FORGOTTEN, protection_flags_from_ehr
+from node.hospital.people.protections import FORGOTTEN
 from node.hospital.people.unclaimed import OBJECTED
 from node.hospital.records.ingest.planner import IngestError
 from node.hospital.records.labels.service import LabelKeyUnavailableError
@@ -203,7 +203,8 @@ class ChartSynchroniser:
                     await self._read_opt_outs(mrns, person)
 
     async def _store_labels(self, mrns: Sequence[str], person: EhrPerson) -> None:
-        await self._registrar.protections.learn(mrns, protection_flags_from_ehr(person.resources))
+        protections = self._registrar.protections
+        await protections.learn(mrns, protections.read_labels(person.resources))
 
     async def _read_opt_outs(self, mrns: Sequence[str], person: EhrPerson) -> None:
         if person.ids and not self.opt_outs.has_just_failed:

@@ -3,7 +3,6 @@
 A stored message is an original, which ``node.hospital.records.conversion.converter`` converts.
 """
 
-from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import NamedTuple
@@ -35,6 +34,7 @@ from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.ehr.progress import SyncStateStore, make_sync_problem
 from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
+from node.hospital.member.unknown_codes import UnknownCodeCounts
 from node.hospital.people import mpi
 from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.conversion.converter import RecordConverter
@@ -57,7 +57,6 @@ CONTENT_OUTCOMES = ("stored", "repeated", "withheld", "discarded", "ignored")
 """What can become of a message's content. Appointments, bills and mere orders are ``ignored``."""
 _EVENT_ONLY = "event_only"
 """The message has only updated a patient or a visit, or announced news on the FHIR server."""
-_TYPES_COUNTED_MAX = 50
 _ORDERS = {"ServiceRequest"}
 _ADMINISTRATIVE_KINDS = ("BAR", "DFT", "OMG", "OMI", "OML", "ORM", "SIU")
 """Bills, orders and appointments. Their diagnoses, allergies and observations only repeat the chart."""
@@ -120,7 +119,7 @@ class Hl7MessageStore:
         self._repeats = RepeatedAdtFilter(self._data_keys)
         self._arriving_after_move = set[tuple[bytes, str]]()
         self.embedded_cda_count = 0
-        self.unknown_document_types = Counter[str]()
+        self.unknown_document_types = UnknownCodeCounts()
 
     async def store_message(self, message: bytes, notice: Hl7Event, patients: Sequence[_Patient]) -> str:
         """Return a message's outcome when the ledger has it, or it is not to be stored.
@@ -161,11 +160,9 @@ class Hl7MessageStore:
         return outcome
 
     def _count_unknown_types(self, conversions: Sequence[Conversion]) -> None:
-        counts = self.unknown_document_types
         for code in (each.unknown_document_type for each in conversions):
             if code is not None and not self._components.held.conversion_settings.labels_of_tests([code]):
-                has_room = code[:32] in counts or len(counts) < _TYPES_COUNTED_MAX
-                counts[code[:32] if has_room else "further types"] += 1
+                self.unknown_document_types.add([code])
 
     def _end_gaps(self, mrns: set[str], digest: str, message: bytes) -> None:
         """End the gap of this message, or of its unusable form."""

@@ -28,7 +28,6 @@ from node.hospital.people.merged_charts import MergedChart, list_merged_charts
 from node.hospital.people.mpi_store import MpiStore, find_chart_by_mrns, mrn_without_hospital_system
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.person import BY_MERGE, Person, has_direct_match, may_inherit_match, merged_group, person_of
-from node.hospital.people.protections import protection_flags_from_delivery
 from node.hospital.people.unclaimed import OBJECTED, PatientRegistrationError
 from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, Patient, is_member_or_successor
 from node.ledger.contracts.record_state import require_record
@@ -141,7 +140,7 @@ class MasterPatientIndex:
         names = self.store.names
         traits = traits_of(people)
         report = replace(await in_thread(self.store.report_of_delivery, chart, mrns, people), source=source)
-        if flags := protection_flags_from_delivery(people):
+        if flags := self._registrar.protections.read_labels(people, is_delivery=True):
             await self._registrar.protections.learn(await in_thread(self._mrn_index.mrns_of, chart), flags)
         if report.mrn and not is_confirmed and await self._mrn_index.differences(chart, mrns, traits):
             await self.apply(report)

@@ -161,6 +161,7 @@ class IngestStep:
     inherited: frozenset[str] = frozenset()
     restated: Sequence[str] = ()
     guesses: tuple[str, ...] = ()
+    labels_left_out: tuple[str, ...] = ()
     has_own_names: bool = False
 
 
@@ -561,6 +562,7 @@ class IngestPlanner:
                 )
             metadata = replace(metadata, withdraws=decision.verdict == "withdrawn")
             step.guesses = found.guesses
+            step.labels_left_out = found.labels_left_out
         metadata = with_categories_of_facts(metadata, step.delivery.original)
         if decision.verdict == "different" and decision.record:
             metadata = replace(metadata, repeats=self._chart_records.ids(decision.record)[-1])

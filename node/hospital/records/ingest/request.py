@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import NamedTuple
 from weakref import WeakValueDictionary
 
@@ -12,6 +12,7 @@ import trio
 from node.hospital.member.batching import SubmissionBarrier
 from node.hospital.member.custodian import CommitFeed
 from node.hospital.member.priorities import Priority, at_priority, current_priority
+from node.hospital.member.unknown_codes import UnknownCodeCounts
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.record_provenance import RecordProvenance
 from node.hospital.records.ingest.classification import ClassificationReviewer
@@ -126,6 +127,8 @@ class IngestComponents:
     mrn_index: MrnIndex
     patient_locks: PatientIngestLocks
     wall_ms: Callable[[], int]
+    unknown_labels: UnknownCodeCounts = field(default_factory=UnknownCodeCounts)
+    """The security labels of new records that the node has left out."""
 
     @property
     def provenance(self) -> RecordProvenance:

@@ -264,6 +264,7 @@ class IngestService:
             return self._storing.dry_run(plan)
         filed = await self._storing.execute(plan)
         for made, step in zip(filed, plan.steps, strict=True):
+            self._components.unknown_labels.add(step.labels_left_out)
             if step.delivery.facts.type == "Medication" and made.answer in ADDING:
                 await self._name_in_prescriptions(plan.chart_records.patient, made.first)
         return filed
@@ -583,6 +584,7 @@ class IngestService:
             raise _error_of_withdrawal()
         _require_few_labels(filed)
         _require_guessed(denied, filed, found.guessed_labels)
+        self._components.unknown_labels.add(found.labels_left_out)
         filed = replace(filed, withdraws=found.is_withdrawn, resource_id=stable_resource_id(delivery.facts))
         return filed, (*found.guesses, *delivery.warnings)
 

@@ -435,6 +435,20 @@ async def test_the_status_counts_the_letters_of_unknown_types_unless_the_hospita
 
 
 @in_region
+async def test_the_status_counts_the_confidentiality_codes_that_the_feed_has_left_out(north):
+    north.start(source=EhrSettings(**FEED | {"mllp_ack": "committed"}), patient_number_system=SYSTEM)
+    letters = (
+        hl7_message("MDM^T02", f"TXA|1|CN{'|' * 16}{code}", f"OBX|1|TX|||Letter {number}")
+        for number, code in enumerate(("SECRET", "secret", "RE", "PSY", ""))
+    )
+    result = hl7_message("ORU^R01", f"ORC|RE{'|' * 27}VIP", "OBR|1||L1|K^Potassium", "OBX|1|NM|K^Potassium||4.1")
+    for message in (*letters, result):
+        await north.node.ehr.admissions.handle_message(message)
+
+    assert (await north.desk("/v1/source"))["unknown_record_labels"] == {"SECRET": 2, "VIP": 1}
+
+
+@in_region
 async def test_the_status_counts_the_messages_whose_ccda_stays_text(north):
     north.start(source=EhrSettings(**FEED | {"mllp_ack": "committed"}), patient_number_system=SYSTEM)
     for file in (ccd(), ccd(), b"<html>Dear colleague</html>"):

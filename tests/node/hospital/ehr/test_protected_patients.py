@@ -91,6 +91,18 @@ async def test_no_search_admission_or_export_registers_a_patient_with_a_label_un
 
     town.ehr.put(labelled(UNA, "N"))
     assert len(await found(town)) == 1
+    assert town.north.protections.unknown_labels.as_dict() == {}
+
+
+async def test_an_unknown_label_locks_nobody_out_but_is_counted_for_the_operator(town):
+    town.ehr.put(labelled(UNA, "Secret"), labelled(entry(ALLERGY, "a7", "Latex", of="p7"), "LOCAL7"))
+
+    (did,) = await found(town)
+    treat_at_south(town, did)
+
+    assert await served(town, did) == OPEN
+    assert [*town.north.protections.unknown_labels.as_dict()] == ["SECRET"]
+    assert town.source.unknown_record_labels.as_dict() == {"LOCAL7": 1}
 
 
 @pytest.mark.parametrize(
