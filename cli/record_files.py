@@ -8,6 +8,7 @@ from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.many_reads import Result
 from caretrace.client.media_types import BEGINNING_BYTES, choose_suffix
 from caretrace.keys.private_file import write_private
+from caretrace.protocol.ids import IdKind
 
 NAMES_FILE = "names.txt"
 _EXITS_TO_RETRY = {Exit.UNREACHABLE, Exit.NOT_COMMITTED}
@@ -65,10 +66,16 @@ def list_file_names(folder: Path, files: Iterable[RecordFile]) -> None:
     JSON is left out, so that a program can go on parsing each file of a folder with only FHIR resources.
     """
     path = folder / NAMES_FILE
-    earlier = path.read_text("utf-8", errors="replace").splitlines() if path.exists() else []
-    names = {file: name for file, _, name in (line.partition("\t") for line in earlier)}
-    names |= {each.file: each.name for each in files if each.name and not each.file.endswith(".json")}
+    named = {each.file: each.name for each in files if each.name and not each.file.endswith(".json")}
     present = {each.name for each in folder.iterdir()}
-    lines = [f"{file}\t{name}\n" for file, name in names.items() if file in present]
-    if lines or earlier:
-        write_private(path, "".join(lines).encode(), replace=True, is_durable=False)
+
+    def is_kept(line: bytes) -> bool:
+        """The user may have a file of this name, or have added notes to ours."""
+        file, tab, _ = line.decode(errors="replace").partition("\t")
+        is_ours = bool(tab) and file.startswith(IdKind.RECORD.prefix)
+        return not is_ours or (file in present and file not in named)
+
+    earlier = path.read_bytes().splitlines() if path.exists() else []
+    lines = [*filter(is_kept, earlier), *(f"{file}\t{name}".encode() for file, name in named.items())]
+    if lines != earlier:
+        write_private(path, b"".join(line + b"\n" for line in lines), replace=True, is_durable=False)

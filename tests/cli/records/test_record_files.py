@@ -45,3 +45,12 @@ def test_the_list_of_names_has_the_named_files_of_all_exports_that_are_still_the
     export(tmp_path, {"r-3.gif": "wound.gif"})
 
     assert (tmp_path / "names.txt").read_text("utf-8") == "r-1.rtf\tBrief für Müller.rtf\nr-3.gif\twound.gif\n"
+
+
+def test_an_export_keeps_what_its_user_has_written_into_a_file_of_that_name(tmp_path):
+    own = "Müller\tward 3\nJones\n".encode("cp1252")
+    (tmp_path / "names.txt").write_bytes(own)
+
+    export(tmp_path, {"r-1.pdf": "scan.pdf"})
+
+    assert (tmp_path / "names.txt").read_bytes() == own + b"r-1.pdf\tscan.pdf\n"
