@@ -1,11 +1,23 @@
 """Maps the entries of a C-CDA document to FHIR R4.
 
-It goes by section code and structure, because vendors' template ids are unreliable.
+An *entry* is the coded form of something that a section's *narrative* says in text. It holds a *clinical statement*,
+such as an observation. A *concern* (an ``act``) wraps problems or allergies, and an *organizer* wraps the results of a
+panel. A statement's ``moodCode`` is ``EVN`` if it has happened, and ``INT`` or ``RQO`` if it is intended or ordered. A
+``nullFlavor`` says why a value is missing.
 
-A negated entry is ``refuted``, ``not-taken``, ``doNotPerform`` or ``not-done``. A negated allergy without a substance
-is "no known allergy" of its type. An allergy without a status is active, because R4 requires one.
+A statement becomes *facts*, which are FHIR resources. If it cannot be stated safely, it becomes a *gap*, which tells
+readers that the original says more. That includes statements about relatives, and plans other than prescriptions. One
+such statement does not stop the others. A fact's key is its id, code and start; without an id it has no key.
 
-A medicine is completed only if it ended before the document was written. One on an admission list is never active.
+* The mapper goes by section code and structure, because vendors' template ids are unreliable.
+* A negated entry is ``refuted``, ``not-taken``, ``doNotPerform`` or ``not-done``. A negated observation is a gap.
+* A negated allergy without a substance is "no known allergy" of its type.
+* An allergy must not disappear in doubt. One that is negated, but has a reaction or a severity, loses its negation. One
+  without a status is active, because R4 requires a status.
+* Many vendors call every medicine ``completed``. That counts only if it ended before the document was written.
+
+Example: a document of 5 May has a medicine with the mood ``EVN`` and the status ``completed``. With an end on 1 May it
+becomes a MedicationStatement that is ``completed``. Without an end, its status is ``unknown``.
 """
 
 import re

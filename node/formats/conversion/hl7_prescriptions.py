@@ -1,7 +1,22 @@
 """Maps the orders of an RDE message to MedicationRequests, and to changes of their status.
 
-The total daily dose (RXE-19) is part of the dosage's text, and is not read as a maximum. A single dose gets
-``timing.repeat.count`` 1, but keeps its status and gets no end.
+An RDE is a pharmacy's order message. Each *order* begins with an ORC segment, whose *control* code (ORC-1) says what
+happens, such as ``NW`` for new or ``DC`` for discontinue. The RXO is the prescriber's request, and each RXE is a
+product as the pharmacy has encoded it. TQ1 has the schedule, RXR the route, and RXC a mixture's components. An order
+has a number from its *placer*, who prescribes (ORC-2), and one from its *filler*, the pharmacy (ORC-3).
+
+* Each RXE becomes a prescription. Its key is the order's number and the product, so later messages can update it.
+* A *bare* change has a status, but no product. This module sees only one message, so it returns the change with the gap
+  ``UNKNOWN_ORDER``. The ``apply_`` functions are for the caller that finds the order's prescriptions.
+* A *halt* has the time and the reason of a stop, a cancellation or a hold. A stop's time is not used if it lies more
+  than six hours before the message, because it may be the time of the order itself. A note then gives the day of the
+  report.
+* A schedule becomes text, because repeat patterns are local codes. The dose is also coded only if it is beyond doubt.
+* The total daily dose (RXE-19) is part of the dosage's text, and is not read as a maximum.
+* A single dose gets ``timing.repeat.count`` 1, but keeps its status and gets no end.
+
+Example: ``ORC|NW|17`` with an RXE of 500 mg and the pattern ``BID`` gives an active prescription with the dosage "500
+mg; twice a day". A later ``ORC|DC|17`` without an RXE gives no fact, but the change of order 17 to ``stopped``.
 """
 
 import re

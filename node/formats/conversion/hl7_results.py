@@ -1,4 +1,23 @@
-"""Maps the results of an HL7 v2 message: each OBX to an Observation or a document, and each OBR to a report."""
+"""Maps the results of an HL7 v2 message: each OBX to an Observation or a document, and each OBR to a report.
+
+An *order* is an OBR with the OBX segments after it. A *result* is those of its OBX segments that have the same test
+(OBX-3), *sub-id* (OBX-4) and time, because senders split one text into many *lines*. A result that holds a file becomes
+a DocumentReference. One that cannot be converted becomes a gap, and the others are still mapped.
+
+* A result's *key* lets a later message correct it. It is the order's number (the filler's OBR-3, or else the placer's
+  OBR-2), the order's test, time and parent, and the result's own test and sub-id. Without a number there is no key, so
+  a correction cannot find the earlier result, and adds a gap.
+* Its *stage* says how final it is. One corrected line corrects the whole result. Otherwise the least final line counts.
+* An addendum has its text in its key, so that it does not replace the report that it adds to.
+* An order's *parent* (OBR-26) is an earlier result, usually the organism of a culture. A susceptibility means nothing
+  without that organism, so its name includes it.
+* A value becomes a quantity only if it is clearly one number. Otherwise it stays text, with its unit.
+* Each result gets the labels of its order. It does not get those of the results beside it, except for genetics.
+* *Unread* texts are fields that have no place in FHIR. They are kept as "also sent" (``docs/spec/conversion.md``).
+
+Example: order 17 reports a potassium of 4.1 with ``F`` in OBX-11, and later 5.1 with ``C``. Both facts have the same
+key, and the stages ``FINAL`` and ``CORRECTED``. This module sees only one message; its callers compare the two.
+"""
 
 import re
 from base64 import b64encode

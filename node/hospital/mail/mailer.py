@@ -1,4 +1,24 @@
-"""Sends e-mail notifications about ledger events to the people who have subscribed."""
+"""Sends e-mail notifications about ledger events to the people who have subscribed.
+
+*News* is an event that a patient should hear of, such as a read, an emergency or a new key. One worker searches new
+blocks for news, and queues a notification for the patient and for each delegate who may know it. Another worker sends
+the queue, so a hanging mail server does not stop the search. A *mailbox* is the random id of one address, and all its
+queued notifications become one message. The *code* that confirms a new address has its own mailbox, ``ID.code``.
+
+* The news and the searched height are stored in one transaction, so a crash neither loses nor doubles a notification.
+* A notification has its own copy of the address. Before an address changes, the node searches all new blocks. So a
+  thief who replaces first the key and then the address cannot redirect the news of the new key.
+* A delegate's right to know is checked again at sending, because the delegation may have ended meanwhile.
+* Reads of one chart by one reader are reported at most once in 30 days. Nobody is told of their own act.
+* Events older than seven days get no message, and a message that is unsent for seven days is dropped.
+* After a death, only messages about who controls the account are sent, because the death may be a mistake.
+
+A *gap* is here a range of blocks that the node skipped by fetching a snapshot. It is searched when the blocks arrive. A
+*reopening* means that the network has continued from an earlier block. All subscribers then hear that entries may be
+lost.
+
+Example: a physician reads ten of Ann's records on Monday, and two on Friday. Ann gets one message, on Monday.
+"""
 
 import logging
 import re

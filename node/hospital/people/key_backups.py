@@ -1,10 +1,23 @@
 """Stores patients' key backups, which a passkey or a printed recovery code unwraps on any device.
 
 No node can unwrap them. The formats call a wrapped key a "key box", its lookup id a "place", and a recovery code a
-"sheet".
+"sheet". Only the owner of the passkey or the code can compute the place, so fetching a box needs no login.
 
-A patient signs the list of their boxes. Their own hospital stores it, and so does a second one that the list names.
-Only a newer list of the patient replaces it, so neither hospital can destroy the other's copy (docs/spec/key-boxes.md).
+A patient signs the list of their boxes. Their own hospital stores it, and so does a second one that the list names, the
+*keeper*. Each of the two is the other's *partner*. Partners exchange a list at each change, and compare the digests of
+all their lists in the background, so a node that has restored a backup gets the newer lists back.
+
+* Only a newer list of the patient replaces a list, so neither hospital can destroy the other's copy.
+* A list of a later key is newer than any list of an earlier key, whatever time a thief of the earlier key has signed.
+* A box is handed out only while the ledger names its key.
+* A removed box stays in the list with an empty ``sealed``. Otherwise another list could bring it back.
+* The patient may change the list at both hospitals while these are not connected. No node can sign a merged list, so
+  each stores the *missed* changes beside the newer list, and answers with both. A new key ends the missed changes.
+
+Example: while A and B are not connected, Ann removes a lost phone's passkey at A, and later adds a sheet at B. When
+they connect, B's list wins, and both store the removal as missed. The sheet works, and the phone does not.
+
+``docs/spec/key-boxes.md`` has the formats and the requests.
 """
 
 import logging

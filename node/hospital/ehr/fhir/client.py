@@ -1,7 +1,23 @@
 """The FHIR R4 client for the EHR: authenticates, follows pagination, and honours ``Retry-After``.
 
 Every method blocks. The node calls them in threads, and the command line directly. Messages never quote a query,
-because it names a patient.
+because it names a patient. The login is that of SMART Backend Services: a signed assertion gets an access token.
+
+Callers must know whether one request has failed, or the whole EHR:
+
+* ``EhrDownError`` is an *outage*: no request will work now.
+* ``EhrRefusedError``: this request will fail again. ``EhrTransientError``: it may work later.
+* After a request without a response, or with a server error, the client sends a *probe*. That is a search for an MRN
+  that nobody has, or ``metadata`` before the first search by MRN. Only a failed probe makes it an outage, so one broken
+  search does not stop all charts.
+* After a 401 the client logs in again. A second 401 is an outage, unless the token still works for a patient search.
+
+An incomplete result must not look complete. So a search has a ``warning`` if a later page is missing, if the EHR counts
+more results than it sends, or if it reports that some may be missing. A 404 that is a web page does not mean "deleted",
+because a proxy may have sent it. A link to a next page on another host is refused: it would get the token.
+
+Example: page 3 of ``Condition?patient=17`` answers 500, and the probe works. The result has the resources of two pages,
+a warning, and ``has_failed``. If the probe fails too, the search raises ``EhrDownError``.
 """
 
 import re
