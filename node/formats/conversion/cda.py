@@ -1,4 +1,25 @@
-"""Converts a C-CDA document section by section, and keeps each fact's list, stay, passage and sensitive context."""
+"""Converts a C-CDA document section by section, and keeps each fact's list, stay, passage and sensitive context.
+
+A section has coded *entries*, which ``cda_entries`` maps to *facts*, and a *narrative*: the text that its author has
+signed. A *passage* is a piece of the narrative, such as a table's row. This module adds what an entry alone lacks:
+
+* Each entry is compared with its passage. If they disagree, the narrative wins, because that is what was signed.
+* A fact gets the *topics*, or sensitive subjects, of its entry, its passages, and the headings above it. A harmless
+  result may be sensitive by the section that it stands in.
+* A section's narrative becomes an *excerpt*, for readers who may not open the whole document. The excerpt *quotes* the
+  section's facts, since it repeats them.
+* Allergies and medicines form *lists*. A list is complete only in a dated summary, and only if its sections have no
+  gap, because a complete list marks all earlier entries that it lacks. If there is a discharge list of medicines, only
+  that one can be complete. A medicine on an admission list is never active.
+* What is not converted is a *gap*. A section that only says "none" has no gap. But an allergy section must say that no
+  allergy is known, because "no information" must not pass for that.
+
+Family history is not converted, so a relative's disease never becomes the patient's. A document about several patients
+gives only a gap.
+
+Example: a CCD's table has three current medicines, but only two coded entries. The result has two medicines, an excerpt
+with the table, and a gap. The list is not complete, so no earlier medicine is marked as missing from it.
+"""
 
 import re
 from collections import defaultdict

@@ -1,4 +1,24 @@
-"""Maps an HL7 v2 message to FHIR R4: allergies, diagnoses, procedures, vaccines, prescriptions and documents."""
+"""Maps an HL7 v2 message to FHIR R4: allergies, diagnoses, procedures, vaccines, prescriptions and documents.
+
+The result is a ``Conversion``. Its *facts* are the resources, and its *gaps* tell readers what was not converted. This
+module sees only one message, and stores nothing. ``docs/spec/conversion.md`` says what integrators get.
+
+Allergies (AL1, IAM), diagnoses (DG1), problems (PRB) and procedures (PR1) are mapped in every message. The message's
+type decides the rest: ADT has a stay and results, ORU results, RDE prescriptions, VXU vaccines, and MDM a document.
+That is because the same segment can mean different things: an OBX is a result in an ORU, and a letter's text in an MDM.
+
+* A fact's *key* lets a later message correct or delete it. Its first part is the allergen, or the number of the visit,
+  order, problem or document. Without that part the fact has no key, and its deletion is a gap.
+* Senders give all free texts one code, such as ``OTH``. Then an allergy's or a diagnosis's key has its text instead.
+* Only an ADT message can be a *complete list* of the allergies, or of its visit's diagnoses. Entries that such a list
+  lacks are marked later. A message with action codes has only changes, so it is no complete list.
+* *Topics* are the sensitive subjects of a fact's context, such as a psychiatric ward. A document may repeat anything
+  that its message says, so it inherits all labels.
+* A message about several patients gives no facts, because they could reach the wrong chart.
+
+Example: an ADT message has two AL1 segments, ``OTH^Kiwi`` and ``OTH^Latex``. They become two allergies with the keys
+``kiwi`` and ``latex``. If the message is dated, they are also the sender's complete list of allergies.
+"""
 
 import re
 from collections import defaultdict

@@ -1,7 +1,22 @@
 """Knows the elements of FHIR R4: reads them, checks them by HL7's definitions, and writes errors as OperationOutcomes.
 
-It also converts FHIR's dates and names to the ledger's and back. The command line loads this module for every error, so
-the large table of elements is only read when a resource is checked.
+There are three ways to look at a resource:
+
+* ``values_at`` is lenient. It returns what it finds at a path, whether a step is a list or not, and skips the rest. It
+  is for clinical records, which must be classified however wrongly they are written.
+* ``StrictElementReader`` is for consents, where a skipped element could be a limit that the patient relies on. The
+  caller *takes* each element that it understands, and ``end`` refuses what remains. Elements that do not affect access,
+  and extensions, are *left out*: their paths are collected, so that the sender can be told.
+* ``find_validation_errors`` checks names, types, required elements, codes and dates. It does not check profiles.
+
+It also converts FHIR's dates and names to the ledger's and back. A partial date means its whole span: ``2026-02`` is
+the day 20260201 as a start, and 20260228 as an end. A *tag* is the form that a label has on the ledger. It depends on a
+key of the patient, so a label can be converted only where ``tag_of`` knows it.
+
+Example: a caller takes ``type`` from ``{"type": "deny", "class": [...], "extension": [...]}``, and calls ``end``. The
+extension is left out, and ``class`` is refused with ``fhir.not_enforced``.
+
+The command line loads this module for every error, so the large table of elements is only read when it is needed.
 """
 
 import re

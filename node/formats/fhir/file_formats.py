@@ -1,5 +1,20 @@
 """Reads one file as a FHIR R4 resource: JSON or XML in any usual encoding, or HL7 CDA. Other files are Binaries.
 
+The result is for checking the patient, classifying, and finding duplicates. So the rest of the node needs to understand
+only one form. It is not what readers get, and need not be valid FHIR:
+
+* The format is recognised by the file's bytes. A file whose content nobody can read, such as a picture, gives None.
+* Decimal numbers stay text. In a resource from XML all values are text, and a list with one item stands as that item,
+  so read it with ``values_at``.
+* A CDA document becomes a Composition with its text, codes, days and a contained Patient. Its entries become single
+  resources only in ``node.formats.conversion``.
+* ``CDA_TIME``, ``CDA_ID``, ``RENDERED_TEXT`` and ``PARTIAL`` name elements that FHIR does not have.
+* A resource with a duplicate JSON key is refused: the node could classify one value while a reader sees the other.
+* ``UNREADABLE`` stands for a resource that cannot be classified. It could be about anything, so all exclusions apply.
+
+Stored digests are computed from these resources. A change in how a file is read can make a known file look new.
+
+Example: a text letter gives ``{"resourceType": "Binary", "data": content}``, with bytes instead of base64.
 ``node.formats.analysis.contents`` reads the content of a Binary or an attachment.
 """
 

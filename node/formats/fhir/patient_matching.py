@@ -1,4 +1,22 @@
-"""Reads which patient a FHIR R4 resource is about, and compares patients by identifier, name and birth date."""
+"""Reads which patient a FHIR R4 resource is about, and compares patients by identifier, name and birth date.
+
+The module answers three questions, each with its own strictness:
+
+1. Is this resource about the patient of its file? ``PatientReferenceMatcher`` judges each Reference by ids and
+   identifiers, and never by its ``display``, because two people share a name. A subject that is not provably this
+   patient is refused. A resource that names nobody belongs to the patient of its file.
+2. Can this be the person who has this MRN? ``IdentityTraits`` are names, birth dates and birth orders. They only look
+   for a contradiction, so a missing trait fits, and so does a new family name. A misspelt given name does not. The
+   comparison uses only equality, so it also works on *blinded* traits, which have a digest in place of each word.
+3. Does a typed name or date mean this patient? That allows one typing error in a word of four letters or more, and two
+   from eight letters on. It needs ``Demographics``, which have the readable details.
+
+Names are compared as *tokens*: words in lower case, without accents, titles, initials and placeholders such as "baby".
+Jürgen, Juergen and Jurgen are one token. An identifier is written ``system|value``, and a resource's id ``|id``.
+
+Example: the hospital knows Anna Maria Berg, born on 1951-09-02. The traits of Anna Meier, born in 1951, fit hers. Those
+of Eva Berg differ in ``name``. A search for the typed "Ana Berg" finds her, with one error.
+"""
 
 import re
 import unicodedata

@@ -1,4 +1,20 @@
-"""Sorts a patient's resources into the sections of an International Patient Summary."""
+"""Sorts a patient's resources into the sections of an International Patient Summary.
+
+An *entry* is one resource that the reader may see. A *row* is one line of a section's text, and has all entries that
+say the same, such as one allergy from two hospitals. A row's *group* says where it stands in its section. Rows that are
+*set aside*, such as cancelled results, stay in the text, but get no reference in the section's ``entry``. An *excerpt*
+is a piece of a document's own text, which is shown below the rows.
+
+* The reader may lack records. So an empty section has the reason ``unavailable``, and never "none known". The lists of
+  allergies, medicines and problems always appear. Other sections appear only if they have something to say.
+* A visit's diagnosis often has no status, and may be a sepsis that is over or a diabetes that is not. So its visit
+  decides. That of an ended visit goes under "Diagnoses of past stays and visits", and that of a current one into the
+  problem list. If any entry of a row is current, the whole row is.
+* A visit that is hidden from the reader counts like one that was never sent. Otherwise the summary would reveal it.
+
+Example: last year's stay had the diagnoses sepsis and diabetes, both without a status. Another hospital has the same
+diabetes on its problem list. The sepsis stands under the past stays, and the diabetes once in the problem list.
+"""
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from math import inf

@@ -1,6 +1,20 @@
 """Lists the questions of identity that wait for the registration desk, and carries out its decisions.
 
-Tasks are derived from the index, so one ends as soon as its cause does.
+Tasks are derived from the index, so one ends as soon as its cause does. A task has a ``kind``, one or two people, and
+an action for each decision that it allows. ``_URGENCY`` has the kinds of the hospital's list, the most urgent first.
+The list of one chart also shows settled things that the desk can undo, such as a match, an opt-out or a death.
+
+* An *overlay* means that the EHR describes another person under a known MRN. The MRN is *held* until the desk decides.
+* A *link* says how two charts are related, by its *grade*. A possible link is a task of the kind ``match`` if the other
+  chart is another hospital's, and ``merge`` or ``duplicate`` if it is this one's.
+* *Unassigned* records may be either of two people's, such as after an undone merge. ``theirs`` are the second one's.
+
+A task's id is a digest of its kind, its records, and its people's MRNs, charts, names and birth dates. A decision
+derives all tasks again, and looks the id up. So nobody decides about other people than those they saw. At most 100
+tasks are shown, and the kinds take turns for these places, so that a flood of one kind hides no other.
+
+Example: an ADT message names Bob under Ann's MRN, and the desk gets an ``overlay``. The decision ``same`` accepts the
+new details, and ``different`` keeps Ann's. If her details change before the desk decides, it gets ``task.not_found``.
 """
 
 import logging

@@ -1,5 +1,15 @@
 """One e-mail to a patient: its text in English or German, its address, and its way to the hospital's mail server.
 
+E-mail is not private. So all news has the same subject, and no text says what was read, why, or at which hospital. A
+message lists up to 20 events, the most important first, and links to the page for the first one. ``mailer`` decides who
+gets which message, and when.
+
+* Addresses are taken as people type them: ``Vera <vera@Example.org>`` becomes ``vera@example.org``. Anything that could
+  add a header or a second recipient is refused.
+* ``MessageRefusedError`` concerns one message, so the others can go on. Any other ``MailError`` from sending concerns
+  the server or the settings. The server's reply may name the patient, so an error's text has only its codes.
+* A rejected password is tried again only after an hour, or when its file is saved, because failed logins lock accounts.
+
 ``caretrace doctor`` loads this module, so it must not import trio.
 """
 

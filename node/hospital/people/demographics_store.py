@@ -1,7 +1,21 @@
 """Stores patients' names, birth dates and addresses, encrypted, beside the data keys. The ledger has none.
 
-They are stored by MRN, so a patient needs no key for this. Indexes are written first and may list too many MRNs, so a
-crash loses nobody. All methods block on the disk.
+They are stored by MRN, so a patient needs no key for this. A chart may have several MRNs, each with an *entry*, and the
+entry with the highest ``revision`` counts for all of them. All methods block on the disk.
+
+Encrypted rows cannot be searched. So an *index* is a row that lists the MRNs for one birth date, one word of a family
+name, one national identifier, or one normalised MRN. Indexes are written first and may list too many MRNs, so a crash
+loses nobody. Searches by name, birth date or national identifier therefore check each entry that they find.
+
+* An imported table may have very many MRNs of one form. They share a *pattern*, such as ``P-00000``, instead of an
+  index row each. A typed ``4711`` is filled into the pattern, and so finds ``P-04711``.
+* A name that somebody has typed for a chart is ignored once its MRN moves to another chart: the MRN was mistyped.
+* After a restore, no name can be read until the node has learned from its peers which patients were forgotten since.
+* When hospitals merge, the successor *adopts* the predecessor's patients. An MRN without a system, or one that is
+  somebody else's here, gets the predecessor's name into its system.
+
+Example: Ann Berg becomes Ann Meier. Her MRN is listed under ``meier``, and then her entry is replaced. It stays listed
+under ``berg``, because the entry keeps that former name, so both names find her.
 """
 
 import re

@@ -1,10 +1,25 @@
 """Maps this hospital's medical record numbers (MRNs) to patients' DIDs. The ledger has no MRNs.
 
 An MRN (``number`` in fields) is written as ``system|value``. The id of a Patient resource counts as an MRN without a
-system. MRNs are encrypted and stored with the data keys, so every backup has them.
+system. An MRN that the desk has typed without a system has ``DESK_SYSTEM``. MRNs are encrypted and stored with the data
+keys, so every backup has them.
 
-The index also keeps keyed digests of the names and birth dates that came with each MRN. They recognise a patient's
-earlier names, and decide alone for an MRN without stored demographics.
+An MRN has one *owner*, which is a chart. A chart lists all MRNs that it has ever had, and its own are those whose owner
+it still is. That list is written first, so a crash leaves no MRN that its chart does not list.
+
+* Not every identifier identifies a patient. Placeholders never do. Beside an MRN of a *named* system, which is one from
+  the settings, other systems do not count. If such an identifier comes for a second patient, as a family's insurance
+  number does, it is *shared*, and belongs to nobody.
+* Ids count only if no MRN with a system is known, because two systems may use one id for different patients.
+* Only a *confirmation* by a person *moves* an MRN to another chart. The other members keep a *tombstone* of the move,
+  so that a restored node can repeat it.
+* An MRN that the EHR has replaced or merged still finds its chart.
+
+The index also keeps keyed digests of the names and birth dates that came with each MRN, its *traits*. They recognise a
+patient's earlier names, and decide alone for an MRN without stored demographics.
+
+Example: Ann has MRN 17, and Bob has 23. ``compare`` for Ann returns ``known`` for a file with 17, ``another`` for one
+with 23, and ``unfamiliar`` for one with only 42. For a chart without any MRN, 42 gives ``first``.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence

@@ -1,10 +1,24 @@
 """Registers patients who have no key, and stores their objections and the checks of their identity.
 
-Their chart is *unclaimed* until they come to the registration desk with a key. The key that signs the registration can
-sign nothing else (docs/spec/unclaimed.md).
+Their chart is *unclaimed* until they come to the registration desk with a key (docs/spec/unclaimed.md). A DID is a
+public key, so the node makes a key for the registration, the *seed*. It can sign nothing else. It signs together with
+the service key, and is removed after the commit. The chart's encryption key is the member's.
 
-That key is derived from the MRN, the birth date and the first given name, by HMAC under a secret of the store. It signs
-together with the service key, and is removed after the commit. The chart's encryption key is the member's.
+A patient must not get a second chart by accident:
+
+* The seed is stored under the MRN before the transaction is sent. So a parallel request, or one after a crash,
+  registers the same DID.
+* The seed is derived from the MRN, the birth date and the first given name, by HMAC under a secret of the store. So a
+  restored node computes it again, and finds a chart that is newer than its backup.
+* If the derived chart has another MRN by now, or was claimed, the seed is random instead. The restored node may have
+  lost that this claim was wrong.
+
+An *objection* is a patient's opt-out of an unclaimed chart. It is stored by MRN, because she may have no chart. Other
+members keep *tombstones* of objections, protections and moved MRNs, which a restored node fetches back. An *identity
+check* says who has seen the person behind a key. It is the only guard against an impostor, and lasts an hour.
+
+Example: Ann is admitted on Tuesday, and gets a chart. The node is restored to Monday's backup. Her next admission
+derives the same seed, finds that DID on the ledger, and links her MRN to it again without a new transaction.
 """
 
 import hmac

@@ -1,6 +1,23 @@
 """Fetches a FHIR Bulk Data export, and indexes its resources by patient. Blocking; used by the command line.
 
-An export has one file for each type, with all patients mixed. The index has only ids and offsets, no content.
+An export is a *job* at the EHR. The client starts it, polls until the EHR returns a *manifest* with the addresses of
+the files, and downloads those. They are NDJSON: one resource on each line. The folder keeps the job's address in
+``job.txt`` until all is done, so the same command continues after an interruption, and an import refuses such a folder.
+The stored manifest has only the export's time and request, because the addresses may be secrets.
+
+An export has one file for each type, with all patients mixed. The index has only ids and offsets, no content. So a
+large export is imported patient by patient, without being in memory.
+
+* A resource's *name* is ``Type/id``. If a name comes twice, the later line counts.
+* A *parcel* is a batch of one patient's resources, with the Binaries and Medications that they refer to. Stays and
+  reports come before results, because they pass their labels on.
+* An unusable line, or an error that the EHR reports, is a *fault*. The rest is still indexed, but its type has
+  *failed*, so that the export does not pass for complete. A fault that names no type concerns all types.
+* The *extent* says what the export covers. A resource that it lacks may be deleted only if the export is full. One with
+  ``_since``, ``_until`` or ``_typeFilter`` is not.
+
+Example: a line of the Condition file is cut short. The other Conditions are indexed, and ``failures`` has the file's
+name and the line's number under ``Condition``.
 """
 
 import re

@@ -1,6 +1,22 @@
 """Ingests EHR resources as records, and withdraws those that the EHR has deleted.
 
-The EHR's id identifies the record, as in a PUT. A rejected resource becomes a sync problem, and blocks no other.
+The EHR's id identifies the record, as in a PUT. A resource's *name* is ``Type/id``. The target's ``copies``, or *copy
+index*, map each name to its record, and to a digest of the content as the EHR sent it. The synchroniser skips a
+resource whose digest is unchanged, so an empty digest makes it ingest that resource again.
+
+* A resource enters the copy index only once the ledger has its record.
+* A rejected resource becomes a sync problem, and blocks no other: a rejected batch is halved until the culprit is
+  alone. An outage is raised instead, because nothing is wrong with the resources.
+* A resource without its Binary or its Medication is stored anyway, with a problem and an empty digest.
+* A resource that the patient's consent does not let this hospital add is remembered as ``denied``. While that entry
+  stays, the same content is not submitted again.
+* An *answer* is staff's decision about an unclear resource: the id of its record, or ``new``.
+* A deleted resource is marked as entered in error. If it is another patient's, its earlier versions are blocked too.
+* A *lost erasure* is an erased record whose keys for finding duplicates are lost too, such as after a restore. Ingest
+  cannot recognise it, so a delivery names the lost erasures that it ``may_be``.
+
+Example: the EHR sends a letter, but not its Binary. The letter is stored, and the chart has the problem
+``source.part_missing``. The next pull ingests it again. If the Binary comes then, the record gets a new version.
 """
 
 from collections import defaultdict

@@ -1,7 +1,22 @@
 """Decides which EHR patients belong to a chart, and withdraws the records that came from anybody else.
 
-Each must match the chart's name and birth date, or be merged with one who does. If the EHR undoes a merge, the other
-patient is *separated*: the chart loses their MRN and their records, and has a gap until staff have checked it.
+A search by a chart's MRNs may find several Patient resources. Those that the EHR has merged form a *group*, with a
+*survivor* and its replaced *duplicates*. ``target.copies`` is the chart's index of what was copied, and from whom.
+
+* Each must match the chart's name and birth date, or be merged with one who does. So a duplicate may have a placeholder
+  name. A group that does not match is a *stranger*: its records are withdrawn, and staff get a problem. If no group
+  matches, nothing is copied.
+* A duplicate with a chart of its own is not copied into this one. The merge is reported to the master patient index,
+  which links the two charts.
+* The EHR does not announce that it has undone a merge. So each pull stores its groups, and the next one notices if two
+  patients are no longer in one group.
+* The patient who leaves is *separated*: the chart loses their records, and only then their MRN, so that an interrupted
+  separation is repeated. Records that came without an MRN cannot be told apart, so the chart has a gap until staff have
+  checked it.
+
+Example: the EHR merges an unknown man with MRN 42, who has no chart, into Bob with MRN 17. Bob's chart gets the results
+of both. A later pull finds that they are no longer merged. The results of 42 are withdrawn and blocked, and Bob's chart
+has the problem ``source.unmerged``.
 """
 
 import logging

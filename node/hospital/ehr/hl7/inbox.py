@@ -1,7 +1,21 @@
 """The durable inbox of the HL7 v2 feed. Integration engines seldom repeat a message, so the node keeps the queue.
 
-A message stays until it is carried out. While the ledger or the disk fails, it is tried again, and its patient's later
-messages wait. A refused message is parked: later ones pass it, and it is tried again when its patient's entry changes.
+A message is synced to the disk with an *entry*, which describes it and also stays in memory. It stays until it is
+*carried out*: applied to the patient index, the visits and the chart. A crash in between repeats that. A patient's
+messages run in their order of arrival, and those of different patients run together.
+
+* While the ledger or the disk fails, the failure is *transient*. The message is tried again after five seconds, and its
+  patient's later messages wait.
+* A refused message is *parked*: later ones pass it, and it is tried again when its patient's entry in the index
+  changes, or when it is sent again. An internal error parks it too, so that one message cannot stop the feed.
+* An *unusable* message cannot be understood, for example because it is damaged. It is parked from the start. If it
+  protects a patient, it first gets one turn, to set that protection.
+* Once the inbox is more than half full, it is *crowded*, and takes no more unusable messages, except those that
+  protect. Nor does it take one of a patient who has opted out. Only a gap is kept, so that readers know.
+* After a start, the worker waits until the node has asked its peers for objections, which a restored node may lack.
+
+Example: a result comes for an MRN that has no chart and cannot get one yet, and is parked. The patient's admission
+passes it, and registers her. The result is then tried again, stored, and removed from the inbox.
 """
 
 import logging

@@ -1,6 +1,23 @@
 """Stores the HL7 v2 messages that have clinical content, for a hospital whose EHR does not offer that as FHIR.
 
 A stored message is an original, which ``node.hospital.records.conversion.converter`` converts.
+
+Before it stores a message, this module converts it in memory, to learn which FHIR types it states. A message's *kind*
+is its type in MSH-9, and its *name* is a digest of its content, by which a resend finds its record. The outcomes are:
+
+* ``stored``: the ledger has its record. Only then may it leave the inbox.
+* ``repeated``: it is a resend, or an ADT message that states the same as the last stored one.
+* ``withheld``: the patient's state forbids storing it, as after an opt-out, an erasure, or without a consent. If she
+  has a chart, what the message takes back is still applied, unless she is forgotten or has closed it: a stopped
+  medicine must not stay active. If an opt-out or a protection may end later, a gap is kept for that time.
+* ``discarded``: its kind is not in ``source.mllp_store``. Readers get a gap, and the operator a problem.
+* ``ignored`` and ``event_only``: it has nothing to store.
+
+If the patient has no chart yet, or her identity is in doubt, an error keeps the message in the inbox. A message that
+calls a result another patient's is converted before it leaves: until then, only the inbox withholds that result.
+
+Example: only ORU is stored, and the EHR has no FHIR server. A result is ``stored``, and its resend is ``repeated``. A
+prescription in an RDE is ``discarded``, so the chart's medicines have a gap until it is sent again and stored.
 """
 
 from collections.abc import Iterator, Sequence

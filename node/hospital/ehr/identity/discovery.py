@@ -1,6 +1,24 @@
 """Asks other hospitals for their charts of an admitted patient, and tells them the desk's decisions.
 
-An admission never waits for this. Until a hospital has answered once, the chart has a gap.
+A *discovery* sends a patient's *traits*, such as name, birth date and address. The other hospital compares them with
+its patients, and both store the result as *links* between charts (``docs/spec/identity.md``). *Partners* are the
+hospitals that the settings name for every admission. A chart's *sponsor* is the patient's hospital on the ledger.
+
+An admission never waits for this. Until a hospital has answered once, the chart has a gap. The chart's stored relations
+have the progress: ``to_ask`` are the hospitals that must still answer, ``discovered_at`` those that have answered, and
+``too_old`` those whose release cannot. A new request raises ``revision``, so a response that was already on its way
+does not settle it. Within a round, ``silent`` has the hospitals that did not answer, so each costs one timeout.
+
+* Traits reveal that a person is a patient here. So they go only to partners, to a hospital that the desk names, to the
+  sponsor of a namesake who has given a consent, and to a hospital whose link shows that it may have the patient.
+* Nobody gets the traits of a patient who is unidentified, held, protected or forgotten, or who objects. The desk's
+  decisions about existing links are still sent.
+* A hospital can link only charts that it sponsors, has sponsored, or has records in. Its response does not overrule
+  this desk's decision that two people differ.
+* A reader waits at most a second for a discovery, and the desk eight. The worker finishes it.
+
+Example: North admits Ann while its partner South is offline. Her chart has South in ``to_ask``, and readers get the gap
+``matching``. When South connects, it answers with a match. North stores the link, and extends the treatment to it.
 """
 
 import logging

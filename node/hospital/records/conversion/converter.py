@@ -1,4 +1,26 @@
-"""Keeps derived records in step with their originals: when one is added, replaced, relabelled, withdrawn or erased."""
+"""Keeps derived records in step with their originals: when one is added, replaced, relabelled, withdrawn or erased.
+
+An *original* is a stored C-CDA document or HL7 v2 message. DICOM studies, and FHIR allergies that need a redacted copy,
+are treated as originals too. Each *fact* in an original becomes a *derived record*. Several originals may state one
+fact, so the derivation table has a *row* for each original, under the id of its ``first`` version.
+
+``plan_conversion`` decides what must change, and this module carries that out:
+
+1. Ingest the new and the changed facts, and withdraw those that no original states any more.
+2. Wait for the ledger. A fact that is refused becomes a gap. A timeout makes the worker repeat the job.
+3. Link the derived records to the original as its parts, so that an exclusion of the original covers them.
+4. If the original lacks a label or a category of its facts, correct it, and convert that new version.
+5. Convert the other originals that the plan has affected.
+
+The row is marked as done last, so an interrupted conversion is repeated. A chart has one conversion at a time. The
+patient's ingest lock is taken only for single steps, so that deliveries can go on between them.
+
+A derived version is destroyed when its last original is, or an original that it *quotes*. The worker's stored jobs are
+records, although the methods that it inherits call them patients.
+
+Example: two documents state the same allergy, so the chart has one derived record. If the patient erases one document,
+that record stays. If she erases the other too, it is destroyed. ``docs/spec/conversion.md`` has the rules.
+"""
 
 import logging
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,4 +1,27 @@
-"""Executes an ingest plan: stores new versions through ``uploads``, with their facts, links and labels."""
+"""Executes an ingest plan: stores new versions through ``uploads``, with their facts, links and labels.
+
+``planner`` explains the plan's terms. A record is named by its first version, and ``ids`` maps the planned names of new
+records to their real ids. *Facts* are the keys by which duplicates are found. The order of work is:
+
+1. Register the new records. From protocol version 2 on they share a transaction, and their ids are known before they
+   are encrypted, so their contents can refer to each other.
+2. Register the corrections. Each names the version that it replaces, so it first waits until the ledger has that one.
+3. *Tighten* the stored records that now lack a label or a category.
+4. Remember the new names under which known contents came.
+5. Withdraw a moved record from its old chart, but only once the ledger has the new record. Otherwise a refusal would
+   leave neither patient with it.
+6. Mark the documents that were replaced as superseded.
+
+A registered version never changes. So tightening, superseding and withdrawing all *register again*: they add a version
+with a stored content, and with other metadata or a mark. A *misfiled* record is another patient's. Its versions are
+also blocked, because a withdrawal alone leaves the earlier ones readable.
+
+A version's facts and links are stored before the ledger can register it. So no record is readable while the node does
+not know which exclusions cover it. Most transactions are not awaited here: the caller gets them in the results.
+
+Example: a new report with the label ``HIV`` refers to a stored result without labels. Step 1 adds the report. Step 3
+gives the result a second version, with the same content and that label.
+"""
 
 import logging
 from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence

@@ -1,8 +1,21 @@
 """Keeps each accepted record until the ledger has decided about it.
 
-The node stores the transaction that registers a record, and signs it again whenever a block proves that it has expired.
+A sender may get its answer before the ledger has the record, and will not send it again. So the node stores the
+transaction that registers a record, and signs it again whenever a block proves that it has expired. Its own clock is no
+proof: if that were wrong, both transactions could be committed. A job's *key* is the id that the registration's first
+record had when it was accepted.
+
 Most records keep their id. A correction gets a new one, and so does any record under protocol version 0 or 1, or after
-a change of the service key. The old id then leads to the new one (docs/spec/records.md, Registration).
+a change of the service key. The old id then leads to the new one (docs/spec/records.md, Registration). Before it uses a
+new id, the node looks for the content on the ledger: a restored node may not know of a later signature.
+
+* If the ledger registers the records, the stored registration is removed.
+* If it refuses them within a minute, the sender is still waiting and learns that. The records are destroyed.
+* After a later refusal, the sender may believe that they are stored. They stay for 30 days, and the operator can submit
+  them again or discard them.
+
+Example: the node accepts a result while the network is down for an hour. The first block afterwards shows that the
+transaction's ten minutes are over. The node signs it again, and the record is registered under the same id.
 """
 
 import logging

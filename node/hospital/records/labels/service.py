@@ -1,8 +1,26 @@
 """Provides the label tags of records and rules, and exchanges label keys with other members (docs/adr/0058).
 
-The patient's own hospital creates the patient's key. From protocol version 3 on, it derives a key for each other
-hospital that labels records, which then cannot read an exclusion against it. Before, all get the patient's key. It also
-writes the tags of rules for all keys, so a rule applies to all hospitals' records, also to later ones.
+A *label* names a sensitive topic, such as ``HIV``. The ledger must compare the labels of records and rules without
+learning them, so it gets *tags*: keyed digests of labels. A *rule* is a consent's or an exclusion's provision. Anybody
+who has a key can try all labels, and so read the tags that were made with it.
+
+The patient's own hospital, the *keeper*, creates the patient's key. From protocol version 3 on, it derives a key for
+each other hospital that labels records, which then cannot read an exclusion against it. Before, all get the patient's
+key. The keeper also writes a rule's tags for the derived keys, so that the rule applies to other hospitals' records,
+also to later ones. *Marks* are further tags: a record's says which derived key it has, and a rule's which keys it
+covers. A denial that does not cover a record's mark applies to all its sensitive labels, so it errs towards hiding.
+
+* A hospital still gets the patient's key if an earlier rule lacks tags for its own key, and no rule hides a topic from
+  it. Otherwise that rule could not tell its records apart.
+* A request for a rule's tags is encrypted to the keeper. If a peer forwards it, the patient or a delegate must have
+  signed it. Otherwise an excluded hospital could ask for each label, and compare.
+* From version 3 on, a key is sent only once the patient's trail shows that.
+* A key from anybody but the keeper must fit tags on the ledger, because it may be false.
+* A lost key is simply replaced only if no rule has labels. Otherwise, from version 3 on, records get a new key with a
+  mark that no old denial covers.
+
+Example: North's patient hides ``HIV`` from South's staff. The exclusion has no tags under South's key, so South cannot
+learn the topic. In return, it keeps that staff from all her sensitive records that South has labelled.
 """
 
 import logging

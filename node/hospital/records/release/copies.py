@@ -1,7 +1,23 @@
 """Copies records: if the patient permits it, a member fetches ciphertext and data key from another holder.
 
+The *custodian* is the member that has registered a record. A *holder* is any member that the ledger lists as having it.
 The ledger must list the new holder first, so that a request to erase the record reaches every member that may have a
 key. Before it sends anything, a member checks this on its own ledger.
+
+All requests have one form, and ``offset`` says what is wanted (docs/spec/records.md, Copies). A fetch asks for:
+
+1. The *details*: the categories and days that the ledger lacks. If there are any, only a member that has asked for them
+   gets the key, because an older release would serve the copy to excluded readers. A *rescue* is exempt: that is a
+   custodian fetching its own lost record.
+2. The data key, wrapped for the new holder. The sender first decides again whether the consents permit the copy.
+3. The ciphertext, chunk by chunk. All holders have the same bytes, so another one can continue at the same offset.
+
+An *arrival* is an incomplete copy. Its key is only in memory, and each call of ``fetch`` advances it for about a
+second. Nothing is kept until the content matches the ledger's commitment. After wrong data, the fetch starts again
+without the member that sent the last of it. A copy whose erasure was requested meanwhile is destroyed at once.
+
+Example: South fetches a large image from North, which goes offline after 40 MiB. East has a copy too, and sends the
+rest. South stores the key only after the last chunk is checked.
 """
 
 import logging

@@ -1,8 +1,21 @@
 """The reader's side of a read: fetches ciphertext and wrapped data keys from a record's holders.
 
-* A holder's key reaches the reader only if this node's own ledger shows the read as served.
-* A holder's refusal is final. Another holder is asked only if the first is silent, or has lost the record.
+A *permit* is the ledger's decision that a reader may read a record, and its id is called an *access*. A holder *serves*
+it: it records the read on the ledger, and then releases the data key, wrapped for the reader. That entry is the
+*trace*. A *disclosure* is one transaction that does both for several records. This module decrypts nothing.
+
+* A holder's key reaches the reader only if this node's own ledger shows the read as served. Otherwise a hospital could
+  give a key away without the patient learning of it.
+* A holder's refusal is final. Another holder is asked only if the first is silent, or cannot read its record. Otherwise
+  a reader could look for a holder that knows less about the patient's restrictions.
 * A malformed response and a wrong clock are outages. They never count as a decision about the reader.
+* If one holder is silent and the others have lost the record, that is an outage too: the silent one may have it.
+* A holder that was silent is asked last, until it answers again. Small requests of several readers to one holder are
+  sent as a *group*, because only a few requests to one peer can be open.
+
+Example: North is a record's custodian, and East has a copy. North does not answer, so the node asks East. East sends
+the key and the height 120. The node waits for block 120, finds the read served there, and passes the key on. Without
+that entry, the reader would get ``custodian.no_trace``.
 """
 
 import logging

@@ -2,6 +2,20 @@
 
 That metadata is all categories and dates of a record, and its links to wholes and parts (a report and its results).
 ``inspection`` and ``scrubbing`` check for damaged records.
+
+The ledger has only coarse facts of a record, such as its years, and so may permit a read that the patient's rules deny.
+The holder knows more, and decides again. A record's *pointer* on the ledger is encrypted to its custodian, and gives
+its *location*: the blob in the vault, the length, the day, and the *details*. Those are one integer with the further
+categories, the role in a conversion, and the first and last day. A copy has its location beside its key.
+
+* The categories and labels of later corrections count for a version too. Otherwise the old version would stay readable.
+* ``together`` are the records whose denial also denies this one: its wholes and its parts, but not the other parts of
+  its wholes. ``doubtful`` are those among them that only may be linked, because this member has lost a denied record.
+* The ledger has no links. Other members fetch them from the custodian, and keep only those between that custodian's own
+  records. A holder of a copy fetches them early, because a copy is read when the custodian is offline.
+
+Example: a report has two results, and the patient excludes the first by its id. The report is denied too, because it
+repeats that result. The second result stays readable.
 """
 
 import logging

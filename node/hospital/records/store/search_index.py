@@ -2,6 +2,21 @@
 
 The store has the lists as pages (docs/spec/store.md, The index for searches). They only save time: whatever is missing
 or damaged in them is read again from the ledger and from the records.
+
+A list has an *entry*, or *line*, for each version of each record, also for those of other hospitals. It is filled in
+three stages, each more costly. The ledger gives the categories and ``years``. The record's encrypted *pointer* gives
+``days`` and ``flags``. Its content gives the ``facts``, which are its type and its dates for FHIR searches. The worker
+fills in this member's own records in the background, and a search fills in what it still needs.
+
+* Versions never change, so a list only grows. Each use adds what the ledger has beyond its newest entry.
+* A *page* has up to 256 entries, and names the record before its first one. Loading stops at a page that does not fit,
+  is of another release, or has a record that this ledger lacks.
+* Each backup copies every page that was written again. So the worker waits until 32 entries are new, and a chart with
+  fewer records has no pages.
+* An erasure destroys all of a patient's pages, because they may have the type and the dates of the erased record.
+
+Example: a chart has 300 of this member's records, on pages of 256 and 44 entries. Ten more records stay only in memory.
+After a restart, the node loads both pages, finds the ten on the ledger, and decrypts at most these to index them.
 """
 
 import logging
