@@ -287,14 +287,15 @@ def test_sharing_shows_an_amended_study_without_a_new_sign_in(trial):
     assert "Weber" in card
 
 
-def test_an_export_to_a_new_folder_says_that_it_lacks_the_withdrawals_of_earlier_ones(trial, tmp_path):
+def test_an_export_to_a_new_folder_lists_who_has_withdrawn_from_earlier_ones(trial, tmp_path):
     export = f"study export {trial.study} --as ren --out {tmp_path}"
     trial.join("ada")
     notes(trial, f"{export}/january")
     trial.do(f"study withdraw {trial.study}", "ada")
 
-    assert "--only-withdrawals" in notes(trial, f"{export}/february")
-    assert "--only-withdrawals" not in notes(trial, f"{export}/february")
+    assert "may lack" not in notes(trial, f"{export}/february")
+    _, withdrawn = (tmp_path / "february" / "withdrawn.csv").read_text().splitlines()
+    assert withdrawn.partition(",")[0] in (tmp_path / "january" / "Patient.csv").read_text()
 
     cleaned = screen(trial, f"{export}/january --only-withdrawals")
     assert "withdrawn now: 1" in cleaned
