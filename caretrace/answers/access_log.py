@@ -30,7 +30,6 @@ class LedgerLook(AccessLine, kw_only=True, tag_field="origin", tag="ledger"):
 
     grantees: Omittable[list[str]] = UNSET
     groups: Omittable[list[str]] = UNSET
-    is_patient: Omittable[bool] = UNSET
     is_upkeep: Omittable[bool] = UNSET
     copied_from: Omittable[CopiedDecision] = UNSET
 

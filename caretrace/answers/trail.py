@@ -105,6 +105,7 @@ class TrailLine(ActorNames, kw_only=True):
     together: Omittable[int] = UNSET
     refused_so_far: Omittable[int] = UNSET
     sponsor: Omittable[str | None] = UNSET
+    is_patient: Omittable[bool] = UNSET
     approve: Omittable[bool] = UNSET
     change: Omittable[ProposedChange] = UNSET
     decided: Omittable[list[ProposalDecision]] = UNSET

@@ -50,6 +50,7 @@ from cli.access_log import (
     show_permit_reuse,
 )
 from cli.command import CommandGroup, CommandResult
+from cli.commands.audit.study_disclosures import FETCHABLE, ExportWithoutEntry, find_exports_without_entry
 from cli.layout import (
     format_action_or_status,
     format_field_name,
@@ -451,7 +452,7 @@ def _member_finding(entry: AnnotatedTrailEntry, names: set[str], now: str) -> st
     if entry.custodian not in names:
         return "read-elsewhere"
     # Patients who read their own records are none of the hospital's people.
-    return "read-own" if entry.action == "read" and entry.actor != entry.patient else None
+    return "read-own" if entry.action == "read" and entry.actor != entry.patient and not entry.is_patient else None
 
 
 @audit.command(
@@ -577,7 +578,10 @@ _EXEMPTIONS = {
 
 
 class _Disclosure(msgspec.Struct, kw_only=True):
-    """One entry of the accounting. With ``--all``, ``excluded`` names its exemption."""
+    """One entry of the accounting. With ``--all``, ``excluded`` names its exemption.
+
+    A study's export without an entry in the trail is ``possible``, or has a ``line`` in its custodian's log.
+    """
 
     date: str
     recipient: str
@@ -593,6 +597,8 @@ class _Disclosure(msgspec.Struct, kw_only=True):
     record: str | None
     purpose_code: str | None
     excluded: Omittable[str | None] = msgspec.UNSET
+    possible: Omittable[bool] = msgspec.UNSET
+    line: Omittable[str] = msgspec.UNSET
 
 
 @audit.command(
@@ -638,11 +644,15 @@ def list_disclosures(
     period = period_query(from_s, until_s)
     found = _trail_since(session, did, from_s)
     since = str(period["from"])
-    until = str(period["to"] or found.time)
     lines = [parse_trail_entry(name_export(each, did)) for each in found.entries]
     unjustified = {line.case for line in lines if line.case and line.verdict == "unjustified"}
+    further = find_exports_without_entry(session, did, lines, from_s, by)
+    # A hospital may have logged an export after the newest block.
+    until = str(period["to"] or max([found.time, *(each.time for each in further.exports)]))
+    if further.exports:
+        lines = sorted([*lines, *further.exports], key=lambda line: line.time)
     served = {
-        (line.served_transaction, line.record): line
+        (line.served_transaction, line.record, _log_line(line)): line
         for line in filter(None, map(_as_disclosed, lines))
         if since <= (line.served_time or "") <= until and (by is None or line.custodian in (None, by))
     }
@@ -659,10 +669,13 @@ def list_disclosures(
     excluded = [{"why": each, "rule": _EXEMPTIONS[each], "count": n} for each, n in exempt.items()]
     entries = msgspec.to_builtins(listed)
     fields = {"patient": did, "from": since, "until": until, "disclosures": entries, "excluded": excluded}
+    if further.gaps:
+        fields["gaps"] = further.gaps
     select_output_format(form)
-    note = "" if is_whole else "\n".join(f"{each['count']} left out, {each['rule']}" for each in excluded)
+    left_out = [] if is_whole else [f"{each['count']} left out, {each['rule']}" for each in excluded]
+    note = "\n".join([*left_out, *further.gaps])
     if form == "fhir":
-        reads = [_as_read(served[each.transaction, each.record]) for each in listed]
+        reads = [_as_read(served[each.transaction, each.record, each.line or None]) for each in listed]
         bundle = audit_event_bundle(reads, session.genesis, session.members(), are_disclosures=True)
         return CommandResult(fields, json.dumps(bundle), note)
     rows = with_local_times(entries, zone := hospital_zone(session))
@@ -687,14 +700,13 @@ def _six_years_ago() -> int:
 def _trail_since(session: Session, did: str, from_s: int) -> TrailPage:
     """Return a patient's trail since the start of a period. It has no end, because a review may come late."""
     path = PATIENT_TRAIL.path(did=did)
-    try:
-        # What is served in the period may have been permitted before it.
-        return fetch_whole_trail(
-            session, path, **period_query(max(0, from_s - session.genesis.parameters.permit_s), None)
-        )
-    except CareTraceError as error:
-        if error.code != "history.incomplete":
-            raise
+    # What is served or exported in the period may have been permitted before it.
+    for earlier_s in sorted({int(FETCHABLE.total_seconds()), session.genesis.parameters.permit_s}, reverse=True):
+        try:
+            return fetch_whole_trail(session, path, **period_query(max(0, from_s - earlier_s), None))
+        except CareTraceError as error:
+            if error.code != "history.incomplete":
+                raise
     return fetch_whole_trail(session, path, **period_query(from_s, None))  # The node has removed the blocks before it.
 
 
@@ -709,6 +721,10 @@ def _as_disclosed(entry: AnnotatedTrailEntry) -> AnnotatedTrailEntry | None:
     return msgspec.structs.replace(
         entry, served=True, served_time=entry.time, served_transaction=entry.transaction, purpose=purpose
     )
+
+
+def _log_line(entry: AnnotatedTrailEntry) -> str | None:
+    return entry.line if isinstance(entry, ExportWithoutEntry) else None
 
 
 def _as_read(entry: AnnotatedTrailEntry) -> Json:
@@ -740,6 +756,9 @@ def _disclosure(
     what = category.display if category else entry.category
     if entry.action == EXPORT_ACTION:
         what = f"records without name or numbers for the study {short_id(entry.study)}, if its criteria were met"
+    is_possible = isinstance(entry, ExportWithoutEntry) and entry.possible
+    if is_possible:
+        what = f"possibly {what}"
     who = format_actor(session.wallet, entry.actor, entry.actor_name, entry.actor_role)
     return _Disclosure(
         date=entry.served_time or "",
@@ -755,6 +774,8 @@ def _disclosure(
         record=entry.record,
         purpose_code=entry.purpose,
         excluded=excluded,
+        possible=is_possible or msgspec.UNSET,
+        line=_log_line(entry) or msgspec.UNSET,
     )
 
 
@@ -770,7 +791,7 @@ def _folded_disclosures(listed: list[_Disclosure]) -> Iterator[_Disclosure]:
     """
     groups: dict[tuple[object, ...], list[_Disclosure]] = {}
     for each in listed:
-        same = each.requester, each.member, each.custodian, each.purpose_code
+        same = each.requester, each.member, each.custodian, each.purpose_code, each.possible
         groups.setdefault(same, []).append(each)
     for first, *rest in groups.values():
         whole = [first, *rest]

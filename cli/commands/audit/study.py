@@ -8,12 +8,14 @@ import msgspec
 
 from caretrace.answers.study import ListedExport
 from caretrace.answers.trail import ActorNames
+from caretrace.client.errors import CareTraceError
 from caretrace.client.lookup import iter_list_entries, resolve_id_prefix
 from caretrace.client.session import Session
 from caretrace.client.trail import Query, period_query, trail_pages
 from caretrace.operations.trail import STUDY_EXPORTS, STUDY_TRAIL, TrailOfStudy
 from caretrace.protocol.ids import IdKind
 from cli.command import CliCommand, CommandResult
+from cli.commands.audit.study_disclosures import FETCHABLE
 from cli.layout import format_table, short_id
 from cli.local_time import format_time_cell, format_zone_for_heading, hospital_zone, with_local_times
 from cli.lookup import format_actor
@@ -25,6 +27,10 @@ from cli.trail_gaps import noting_gaps
 _POSSIBLE = (
     "Possibly: the request gave these patients no entry, but an earlier one still let the study fetch their records. "
     "Hospitals up to release 0.12.1 wrote no second entry within 12 hours."
+)
+_CONTINUED = (
+    "An export of the day before may have been continued in this period. "
+    "Only the hospitals' logs show that: use caretrace officer breach with the leader."
 )
 
 
@@ -87,7 +93,11 @@ def audit_study(session: Session, study_id: str, form: str, *, by_patient: bool,
     received = sorted([*exports, *records], key=lambda each: each.time)
     patients = {patient for each in received for patient in (*each.patients, *each.possible)}
     fields = {"study": study, "patients": len(patients), "received": msgspec.to_builtins(received)}
-    note = _POSSIBLE if any(each.possible for each in exports) else ""
+    notes = [_POSSIBLE] if any(each.possible for each in exports) else []
+    if _may_continue_earlier_export(session, study, bounds["from_s"], exports):
+        fields["may_have_continued"] = True
+        notes.append(_CONTINUED)
+    note = "\n".join(notes)
     select_output_format(form)
     if form in ("csv", "excel"):
         rows = with_local_times(msgspec.to_builtins([*_rows(received)]), hospital_zone(session))
@@ -103,6 +113,20 @@ def _fetch_exports(session: Session, study: str, query: Query) -> Iterator[_Rece
     question = msgspec.convert({"study": study, **query}, TrailOfStudy)
     for _, fields in iter_list_entries(session, STUDY_EXPORTS, question, ListedExport):
         yield msgspec.convert(fields | {"what": "export"}, _Received)
+
+
+def _may_continue_earlier_export(session: Session, study: str, from_s: int | None, listed: Sequence[_Received]) -> bool:
+    """Tell whether an export that is not listed could still fetch records when the period began."""
+    if from_s is None:
+        return False
+    day_before = period_query(max(0, from_s - int(FETCHABLE.total_seconds())), from_s)
+    known = {each.transaction for each in listed}
+    try:
+        return any(each.transaction not in known for each in _fetch_exports(session, study, day_before))
+    except CareTraceError as error:
+        if error.code != "history.incomplete":
+            raise
+    return True
 
 
 def _fetch_single_records(session: Session, study: str, query: Query) -> Iterator[_Received]:
@@ -142,7 +166,7 @@ def _table(session: Session, received: Sequence[_Received], *, by_patient: bool)
     else:
         rows = [cells(each, _count_patients(each)) for each in received]
     titles = [f"TIME ({format_zone_for_heading(zone)})", "LEADER", "GOT", "PATIENT" if by_patient else "PATIENTS", "TX"]
-    return format_table(titles, rows, "the study has received nothing in this period", minor=("TX",))
+    return format_table(titles, rows, "no export has begun in this period, and no record was read", minor=("TX",))
 
 
 def _count_patients(received: _Received) -> str:

@@ -55,11 +55,11 @@ def audit_event_bundle(
 
 
 def event_id(entry: Line) -> str:
-    """Return an entry's event id: its transaction, hashed with its record if the transaction has several."""
+    """Return an entry's event id: its transaction, hashed with its record or log line if it stands for several."""
     transaction = str(entry["transaction"])
-    if "together" not in entry:
+    if "together" not in entry and not entry.get("line"):
         return transaction
-    return sha256(f"{transaction} {entry['record']}".encode()).hexdigest()
+    return sha256(f"{transaction} {entry.get('line') or entry['record']}".encode()).hexdigest()
 
 
 def _full_url(event: str) -> str:
@@ -109,7 +109,9 @@ class _Writer:
         """Return a served read as its custodian's disclosure event."""
         observer = self._who(str(entry["custodian"] or entry["member"]), entry)
         lifecycle = _coding(_TERMINOLOGY + "iso-21089-lifecycle", "disclose", "Disclose Record Lifecycle Event")
+        doubt = {"outcomeDesc": "possible: the study could fetch the records then"} if entry.get("possible") else {}
         return self.event(entry) | {
+            **doubt,
             "meta": {"profile": [f"{PROFILE}PrivacyDisclosure.Source"]},
             "type": _coding(_DICOM, "110106", "Export"),
             "subtype": [lifecycle],

@@ -119,10 +119,14 @@ def find_possible_exports_of(
     """Return when a patient was possibly exported between two times, inclusive, by an entry from before them."""
     last_ms = from_ms + KEPT_ENTRY_MS if until_ms is None else min(until_ms, from_ms + KEPT_ENTRY_MS)
     earlier = _pulls(ledger, patient, head_height, from_ms - KEPT_ENTRY_MS - 1000, from_ms - 1)
-    studies = {event.study for _, event, _ in earlier if event.is_export}
+    entries = [(time_ms, event.study) for time_ms, event, _ in earlier if event.is_export]
+    studies = {study for _, study in entries}
     exports = (each for study in studies for each in list_exports(ledger, study, head_height, from_ms, last_ms))
     times = (each.time_ms for each in exports if patient in each.possible and each.possible[patient] < from_ms)
-    return sorted(time_ms for time_ms in times if time_ms >= from_ms)
+    found = {time_ms for time_ms in times if time_ms >= from_ms}
+    if any(time_ms + ENTRY_LASTS_MS >= from_ms for time_ms, _ in entries):
+        found.add(from_ms)
+    return sorted(found)
 
 
 def _pulls(
@@ -159,12 +163,15 @@ def show_exports(
     until_ms: int | None,
     after_ms: int,
 ) -> ExportPage:
-    """Show the next exports of a period. Another hospital than the leader's sees only its own patients."""
+    """Show the next exports of a period, also one whose entries stand for its beginning.
+
+    Another hospital than the leader's sees only its own patients.
+    """
     page = ExportPage(exports=[], next=None)
     patients = 0
     last_ms = after_ms
     for export in list_exports(ledger, study, head_height, max(from_ms, after_ms), until_ms):
-        if export.time_ms <= after_ms or max([export.time_ms, *export.entries.values()]) < from_ms:
+        if export.time_ms <= after_ms or max([export.time_ms, *export.entries.values()]) + ENTRY_LASTS_MS < from_ms:
             continue
         if patients >= PAGE_PATIENTS and export.time_ms > last_ms:
             page.next = last_ms

@@ -77,6 +77,7 @@ from node.ledger.contracts.signers import (
     load_signing_keys,
     may_act_for_patient,
     member_of_key_recovery_desk,
+    was_activated_by,
 )
 from node.ledger.views.members import add_vote_fields
 from node.ledger.views.rendering import format_id, format_time_ms, format_time_s, show_events, show_permit_basis
@@ -676,8 +677,9 @@ def network_audit_trail(
     """Yield the height of every outcome between two block times, oldest first, with its entry of the trail.
 
     An entry is None if the outcome has none of its own (a read is one entry), or is not about ``member``: its people,
-    its patients, or records that it holds. Each entry also names the patient's ``sponsor``, and a vote says what it is
-    about. Only this trail has those fields: older programs compare a patient's entries with the proof, field by field.
+    its patients, or records that it holds. Each entry also names the patient's ``sponsor``, ``is_patient`` marks her
+    acts on a chart that she has activated, and a vote says what it is about. Only this trail has those fields: older
+    programs compare a patient's entries with the proof, field by field.
 
     An outcome that the ``viewer`` may not see is one None. Its block says anyway that it exists. With
     ``filter_blocks`` (``LedgerIndex``), ``HIDDEN`` replaces each None, so that no page reveals the chosen blocks.
@@ -700,6 +702,8 @@ def network_audit_trail(
             person = None if patient is None else PEOPLE.get(ledger.state, patient)
             for line in lines:
                 line.sponsor = None if person is None else person.member
+                if patient and line.for_ and was_activated_by(ledger.state, patient, parse_did(line.actor)):
+                    line.is_patient = True
                 if line.action in MEMBERSHIP_ACTIONS:
                     add_vote_fields(line, ledger.state, _transaction(ledger, height, index).arguments, outcome)
                 is_meant = member is None or not names.isdisjoint((line.member, line.custodian, line.sponsor))

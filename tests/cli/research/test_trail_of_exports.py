@@ -70,6 +70,13 @@ class Reporting(Exporting):
         looks = self.network.ask("audit", "patient", self.dids[number], "--looks", "--node", HOSPITALS[number % 3])
         return sum(each["action"] == "export" for row in looks["looks"] for each in row["entries"])
 
+    def disclosures(self, number, from_ms):
+        """Return a patient's accounting at her hospital."""
+        since = rfc3339_from_ms(from_ms)
+        return self.network.ask(
+            "audit", "disclosures", self.dids[number], "--from", since, "--all", "--node", HOSPITALS[number % 3]
+        )
+
     def keep_entries_for_twelve_hours(self, hospital, patch):
         """Let a hospital write entries as release 0.12.1 does. The real one runs in tests/compatibility."""
         participants = self.network.nodes[hospital].research.participants
@@ -183,6 +190,34 @@ def test_a_hospital_that_writes_no_second_entry_is_served_and_reports_say_that_t
     assert ["Possibly also: a study exported" in on_screen(world.network, each) for each in hers] == [True, False]
 
 
+def test_the_accounting_of_disclosures_has_possible_and_continued_exports(world, monkeypatch):
+    def kinds(number, from_ms):
+        listed = world.disclosures(number, from_ms)["disclosures"]
+        assert all(each["requester"] == world.ren for each in listed)
+        assert all(each["what"].startswith("possibly") == ("possible" in each) for each in listed)
+        return ["possible" if "possible" in each else each["custodian"] or "entry" for each in listed]
+
+    world.keep_entries_for_twelve_hours("east", monkeypatch)
+    first_ms = world.wait(1)
+    world.export()
+    soon_ms = world.wait(5)
+    assert (kinds(0, soon_ms), kinds(0, world.wait(20))) == (["possible"], [])
+    world.interrupt_after(monkeypatch, 0)
+    later_ms = world.wait(60)
+    world.export()
+
+    assert kinds(0, first_ms) == ["entry", "entry", "north"]
+    assert kinds(2, first_ms) == ["entry", "possible", "east"]
+    assert (kinds(0, later_ms), kinds(2, later_ms)) == (["north"], ["east"])
+    as_fhir = world.network.run("audit", "disclosures", world.dids[2], "--format", "fhir", "--node", "east").stdout
+    events = {each["fullUrl"]: "outcomeDesc" in each["resource"] for each in json.loads(as_fhir)["entry"]}
+    assert [*events.values()] == [False, True, False]
+    elsewhere = world.network.ask("audit", "disclosures", world.dids[2], "--whole-ledger", "--node", "north")
+    assert elsewhere["gaps"] == ["A continued export for a study may be missing: only the log of east would have it."]
+    of_study = [world.audit_study("south", "--from", rfc3339_from_ms(at), "--json") for at in (first_ms, later_ms)]
+    assert ["may_have_continued" in each for each in of_study] == [False, True]
+
+
 def test_an_officer_lists_what_a_study_has_received_of_the_patients_whom_her_hospital_sees(world, monkeypatch):
     monkeypatch.setattr(study_exports, "PAGE_PATIENTS", 1)
     world.keep_entries_for_twelve_hours("east", monkeypatch)
@@ -283,5 +318,8 @@ def test_reports_agree_with_a_model_of_repeated_interrupted_and_continued_export
             assert {HOSPITALS[each % 3] for each in (fetched & visible) - found.keys()} <= {*others}
     assert world.received("south") == [("export", *step[1:3]) for step in steps if step[1]]
     for number, patient in enumerate(world.patients):
-        expected = [sum(number in step[column] for step in steps) for column in (1, 3)]
-        assert [len(world.lines(patient)), world.logged(number)] == expected
+        shown, possible, logged = (sum(number in step[column] for step in steps) for column in (1, 2, 3))
+        assert [len(world.lines(patient)), world.logged(number)] == [shown, logged]
+        listed = world.disclosures(number, starts[0])["disclosures"]
+        counts = [sum(name in each for each in listed) for name in ("date", "possible", "line")]
+        assert counts == [shown + possible + logged, possible, logged]

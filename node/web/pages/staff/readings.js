@@ -4,7 +4,7 @@ import { words } from '../../words/words.js';
 import { counted, together } from '../names.js';
 import { html } from '../template.js';
 import { named } from './case_words.js';
-import { groundOf } from './grounds.js';
+import { groundOf, isByPatient } from './grounds.js';
 import { blockLink, exportButton, table, timeSpan } from './table.js';
 
 const DAY_MS = 86_400_000;
@@ -16,7 +16,7 @@ const DAY_MS = 86_400_000;
  */
 function finding(line, ours) {
   // Patients who read their own records are none of the hospital's people.
-  if (line.action !== 'read' || line.actor === line.patient) return null;
+  if (line.action !== 'read' || isByPatient(line)) return null;
   if (line.outcome !== 'ok') return 'refused';
   if (!line.served) return null; // It was permitted, and nobody has read anything.
   if (ours.includes(line.member)) return ours.includes(line.custodian) ? 'own' : 'elsewhere';

@@ -275,6 +275,17 @@ async def test_both_officers_learn_who_has_made_the_decision_that_a_hospital_cop
 
 
 @in_region
+async def test_the_audit_of_the_network_tells_her_own_read_of_an_added_chart_from_that_of_others(north, south):
+    ada, _, _ = await with_copied_consent(north, south)
+    assert (await read(south, ada, "PATRQT"), await read(south, OLA)) == ("ok", "ok")
+
+    entries = (await south.desk("/v1/audit/network?member=south"))["entries"]
+
+    reads = {each["actor"]: each.get("is_patient", False) for each in entries if each["action"] == "read"}
+    assert reads == {encode_did(ada.key): True, encode_did(OLA.key): False}
+
+
+@in_region
 async def test_giving_the_chart_back_ends_its_consents_and_freezes_nothing(north, south):
     ada, _, copy = await with_copied_consent(north, south)
 
