@@ -12,7 +12,7 @@ from msgspec import UNSET
 from caretrace.answers import ledger as answers
 from caretrace.answers.record import MemberRemoval
 from caretrace.answers.trail import TrailLine
-from caretrace.keys.did import encode_did, parse_did
+from caretrace.keys.did import encode_did, is_did, parse_did
 from caretrace.protocol.access import (
     AccessDeniedOften,
     AccessPermitted,
@@ -702,8 +702,8 @@ def network_audit_trail(
             person = None if patient is None else PEOPLE.get(ledger.state, patient)
             for line in lines:
                 line.sponsor = None if person is None else person.member
-                if patient and line.for_ and was_activated_by(ledger.state, patient, parse_did(line.actor)):
-                    line.is_patient = True
+                if patient and line.for_ and is_did(line.actor):
+                    line.is_patient = was_activated_by(ledger.state, patient, parse_did(line.actor)) or UNSET
                 if line.action in MEMBERSHIP_ACTIONS:
                     add_vote_fields(line, ledger.state, _transaction(ledger, height, index).arguments, outcome)
                 is_meant = member is None or not names.isdisjoint((line.member, line.custodian, line.sponsor))
