@@ -702,7 +702,7 @@ def network_audit_trail(
             person = None if patient is None else PEOPLE.get(ledger.state, patient)
             for line in lines:
                 line.sponsor = None if person is None else person.member
-                if patient and line.for_ and is_did(line.actor):
+                if patient and is_did(line.actor):
                     line.is_patient = was_activated_by(ledger.state, patient, parse_did(line.actor)) or UNSET
                 if line.action in MEMBERSHIP_ACTIONS:
                     add_vote_fields(line, ledger.state, _transaction(ledger, height, index).arguments, outcome)

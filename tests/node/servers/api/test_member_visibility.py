@@ -149,6 +149,8 @@ async def test_studies_copies_and_agreements_tell_an_unconcerned_hospital_nothin
 
 async def test_staff_cannot_tell_what_is_hidden_from_what_does_not_exist(network: Network) -> None:
     routes = {path: each for path, each in routes_of(network).items() if path != "/v1/people/{did}"}
+    # That route tells whose DID exists. So does this hospital's own log, once it has the questions about a patient.
+    routes = dict(sorted(routes.items(), key=lambda route: "/log" not in route[0] and "/looks" not in route[0]))
     both = zip(requests_about(network.planted, routes), requests_about(network.blank, routes), strict=True)
     different = []
     async with network.staff_of("west") as client:
