@@ -1,7 +1,22 @@
 """Shows the results of requests to read records, and whether somebody could read a record now.
 
-``PractitionerChartRights`` tells until when a practitioner may read a patient's records, and which of them they see in
-lists.
+A read is decided twice. The ledger gives a *permit* by what it knows of the record. Then a *holder*, a member that has
+the record, checks its full ``facts`` (categories, labels and days) before it *serves* the read by releasing the key.
+This module writes nothing, and answers three questions:
+
+* What became of a request? A permit is ``permitted`` while it can be served, and then ``served``, ``received`` or
+  ``not-served``. A *folded* history gives repeated requests one entry with a count.
+* Would a request be permitted now? The prediction uses the contracts' own functions, in their order. It adds the
+  refusals of holders, such as that a researcher treats only by a consent that names them. Without the full facts, a
+  permit is not certain, and ``may_refuse`` names the holders. Only the patient is told which consent decides.
+* What may one practitioner read in one chart, and until when? ``PractitionerChartRights`` collects the *grounds*:
+  consents, a declared treatment and open emergencies. A *grant* is the top provision of a consent or treatment that
+  applies to the practitioner now. ``covers`` decides about one record. Summaries such as ``scope`` and ``granted``
+  ignore exclusions, so they do not show that a record may be read.
+
+Example: a patient lets south read for treatment, and excludes records with one label. For a physician of south,
+``purposes`` has ``TREAT`` and ``forbids`` is false, because the exclusion leaves some records. But ``covers`` is false
+for a record whose facts have that label.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
