@@ -1,4 +1,16 @@
-"""Lists for a member's operator: stock, shipments, reports about recalled lots, and open quarantines."""
+"""Lists for a member's operator: stock, shipments, reports about recalled lots, and open quarantines.
+
+The ledger knows where units are, but not whose keys hold them (``contracts.product``). The stock store knows this
+member's keys, labels and terms, but not what is current. Each list joins the two, and changes neither.
+
+For a recall, ``locate`` tells where a lot's packs are at this member. A *given item* is an entry of who got a pack: a
+patient or a ward. The ledger may still have such a pack in stock, as after a dispensing offline, so it is taken off the
+*shelf*. A patient who cannot be named is counted in ``unnamed``, so that nobody takes the list for complete.
+``possibly`` has the patients of whom it is not certain that the recall names their pack.
+
+Example: the ledger has ten packs of a recalled lot here, and one of them was dispensed offline. ``held`` is 10,
+``recalled_packs`` is 9, and ``patients`` names the one who got the tenth.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator

@@ -1,6 +1,20 @@
 """Supply chain operations: commission, pack, ship, receive, and correct mistakes.
 
-People name packs by serial number and containers by SSCC. ``dispensing`` has the operations on single packs.
+People name packs by serial number, containers by their SSCC label, and partners by name. The ledger knows only units,
+holdings and anonymous keys (``contracts.product`` explains these). The services here translate one into the other, and
+submit the transactions. ``dispensing`` has the operations on single packs.
+
+* Only the stock store knows a holding's label, and a shipment's *terms* (parties, documents, price) and *lineage* (the
+  earlier shipments of its goods). An operation's ``note`` stores them before the transaction is sent, so a crash cannot
+  leave a holding that the node does not know. Whether the goods have moved is always read from the ledger.
+* A ``Submission`` has the id of a transaction that the ledger may still refuse. An operation waits for a commit only
+  where a further step needs it.
+* The receiver's node gives a new key for each shipment, so that the ledger does not show who trades with whom.
+* Where the ledger has no rule for an operation, several transactions make it. They are not atomic, so a failure may
+  leave the first ones in force.
+
+Example: the ledger cannot take one pack out of a closed container. So ``take_out`` unpacks the container, waits for
+that commit, and packs the rest into a new holding with the same label. One SSCC can therefore name several holdings.
 """
 
 import logging

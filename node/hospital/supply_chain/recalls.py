@@ -1,4 +1,21 @@
-"""Handles recalls: reports how many recalled packs this member has, and stops the packs that it made from them."""
+"""Handles recalls: reports how many recalled packs this member has, and passes each recall to its listeners.
+
+The ledger stops recalled packs by itself, but does not know which member has them. Two workers do the rest:
+
+* ``RecallReportWorker`` tells the regulators, and the maker unless a regulator has recalled the whole lot. A *report*
+  has a *share* for each series: the numbers of recalled packs that are held and dispensed here. It names no patient.
+  Only the newest report counts, so a new one follows each change, and repeating one does no harm.
+* ``RecallDispatcher`` calls the listeners, which for example quarantine packs that were made from recalled ones.
+  Repeating that does harm, because the member may have cleared those packs since. So the stock store has the block time
+  up to which recalls are handled (in names: answered), and the *periods* that this node has missed.
+
+For a missed period, the state has the recalls of whole lots. Only the blocks have the times of recalls of single packs.
+If those blocks are missing, the period stays with ``only_packs``. Thirty days after its end, the node logs an error and
+drops it.
+
+Example: a wholesaler has 40 packs of a recalled lot, and reports 40. It ships them back. They count as its own until
+the maker accepts them, and then it sends a report without shares.
+"""
 
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence

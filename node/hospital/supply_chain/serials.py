@@ -1,6 +1,22 @@
-"""The lists of serial numbers whose Merkle roots are on the ledger. With them, any node can tell if a pack exists.
+"""Stores and fetches the lists of serial numbers, with which any node can tell whether a pack exists.
 
-The lists are not secret among members, and a node can fetch all of them again.
+A maker commissions packs as a *series*. The ledger has only the Merkle root of its list, and names a *unit* by its
+position in that list. This module translates between serial numbers and units. The lists are not secret among members,
+and the root proves them, so a node can fetch them again from any member.
+
+| table | a row is |
+|---|---|
+| ``units`` | a serial number with its unit |
+| ``pieces`` | 64 neighbouring serial numbers. ``place`` counts the pieces of a list |
+| ``lists`` | a series with the hash of each piece, so that a proof reads only one piece |
+| ``products`` | the block height up to which all lists of a GTIN are here |
+
+* A missing list must not make a genuine pack look forged. So ``fetch_missing`` tells whether all lists are here.
+* The ledger cannot see that two lists share a serial number. A node that fetches the second one reports it.
+* Lists of refused or undone commissions stay, so a unit that is found here must still be looked up on the ledger.
+* Packs without serial numbers get placeholders, which people never see.
+
+Example: the 131st serial number of a list is unit 130. It is the third in the piece with ``place`` 2.
 """
 
 import logging

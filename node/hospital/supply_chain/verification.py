@@ -1,7 +1,21 @@
 """Tells whether a pack is genuine and may be dispensed.
 
-``PackVerifier`` collects the ``PackVerificationFacts`` about a pack, and proves what the ledger says.
-``decide_verdict`` turns these facts into a verdict.
+A forger can copy a genuine serial number, and a node may have missed a recall. So the ledger's entry is not enough.
+``PackVerifier`` collects facts, and the pure ``decide_verdict`` returns the first row of a table that fits them
+(docs/spec/gs1.md, Verdicts). The main facts are:
+
+* the *reading*: how certain the scanned text is;
+* the *standing*: the pack's status, such as recalled or dispensed;
+* the *place*: where the ledger has the pack, seen from this member. It counts only if the pack is *in hand* here;
+* whether the node is *fresh*: connected, with a recent block and a plausible clock.
+
+Green needs an exact reading and a fresh node. A recall, a quarantine or an expiry is red even on a node that is not
+fresh. If lists of serial numbers are missing here, an unknown pack raises an error, because it may be genuine.
+
+``judge`` gives only what the ledger says of a serial number, with a proof. It ignores place and freshness.
+
+Example: a pharmacy scans a valid serial number, but the ledger has that pack at another member. The verdict is
+``not-here``, because this one may be a copy. A partner that only asks about the number gets ``number-genuine``.
 """
 
 from collections.abc import Callable

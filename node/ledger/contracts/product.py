@@ -1,4 +1,27 @@
-"""The rules about products: from their commission, through shipments and quarantines, to dispensing or recall."""
+"""The rules about products: from their commission, through shipments and quarantines, to dispensing or recall.
+
+The ledger must refuse a pack that is sold twice or recalled, without showing competitors who has which goods. So it
+knows packs only by number, and their holders only by key (docs/spec/contracts/products.md):
+
+| word | meaning |
+|---|---|
+| maker | a manufacturer: the member with the company prefix of a product's GTIN |
+| series | packs of one lot that were *commissioned* (registered) together. The ledger has their list's Merkle root |
+| unit, run | a pack, by its position in that list; a range ``[first, count]`` of positions |
+| holding | loose stock, a container or a shipment. It has units and other holdings |
+| holder | the key that holds an outermost holding, and so everything in it. It names no member |
+| goods | what a transaction moves: *parts*, which are runs out of open holdings, and whole closed containers |
+| ended | decommissioned or destroyed |
+
+* A unit is in at most one holding, and only its holder takes it out. That is why it cannot be sold twice.
+* Holders' keys sign first, and a member's service key signs last, to pay. That member need not own the goods.
+* Recalls and quarantines are marks on the lot or the series. So they work without knowing where the units are.
+* A recall never ends, and its level 1 is the gravest. A quarantine ends if the maker or a regulator clears it.
+
+Example: a maker commissions 100 units, the run ``[0, 100]``, and ships ``[0, 10]``. Its holding keeps ``[10, 90]``, and
+the shipment is a new holding. A pharmacy's key receives it and dispenses unit 3, which leaves ``[0, 3]`` and ``[4,
+6]``.
+"""
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable

@@ -1,6 +1,21 @@
 """Captures EPCIS documents in order: submits each event's transactions if possible, and stores the event.
 
-The ledger cannot undo anything, so a document is never rolled back. Capturing an event twice changes nothing.
+To *capture* is GS1's word for importing events. A *job* is one document in the queue, and an event's ``place`` is its
+position in the document. Each event ends as ``captured``, as ``known`` from before, or as ``refused``. A refused event
+is not stored. A captured one may have ``observed``, which says what the ledger does not prove (docs/spec/gs1.md).
+
+* The ledger cannot undo anything, so a document is never rolled back. GS1's behaviour ``rollback`` captures nothing if
+  an event is invalid, and otherwise stops after the first refusal. ``proceed`` captures all other events.
+* An event's hash identifies it, so capturing it twice executes it once. Only an observation without transactions is
+  tried again, because the ledger may prove it by now.
+* Each event waits for the commit of its transactions. To save time, neighbouring events of one kind without common
+  goods run together as a *group*.
+* Events are stored in batches, but at once if they have moved a quantity. The ledger shows whether a serial number has
+  moved already, but only the stored event shows that of a quantity.
+
+Example: a file lists the newest event first, so a container is shipped before it is packed. The shipping does not
+succeed, and the packing does. With ``proceed``, the node then sees that the shipping happened later, and tries it
+again.
 """
 
 import logging

@@ -1,7 +1,23 @@
-"""Compares an EPCIS event with the ledger.
+"""Compares an EPCIS event with the ledger: its goods, its actor, and whether the ledger has it already.
 
-The classes here tell which of its goods the ledger tracks, which member performed it, and whether it is on the ledger
-already. ``operations`` submits the transactions that are still missing.
+A supplier's file may have the whole history of some goods, and an event need not say who acted. The node must execute
+only this member's own operations, and each only once. Nothing here submits a transaction; ``operations`` does.
+
+* The ledger *tracks* (in names: follows) packs of members' products, and containers with an SSCC. A case with a serial
+  number of its own also stands for the packs that earlier events put into it.
+* A place or a party belongs to the member whose company prefix begins its GLN. A *partner* is any other member.
+* Without such evidence, times decide: what happened before the goods arrived here was a partner's operation. For
+  packing and shipping, the shipment's time may stand in for the arrival. For other events it may not, because missing
+  damaged or dispensed goods is worse than acting on an old report.
+* What the ledger does not prove is not refused. The event is stored as its sender's *observation*, with a reason. But
+  an event is refused if it names a pack of a tracked product that nobody has commissioned. A recall or a quarantine
+  still applies to its other packs.
+
+A *holding* is a container, a shipment or loose stock on the ledger (``contracts.product``). The *way* of goods is the
+shipments that brought them here. To find it, the first pack of an event stands for all its packs.
+
+Example: a pharmacy has reported that some packs arrived on Tuesday. Its supplier's file packs them on Monday. That is a
+partner's event, so it is only compared with the ledger, and the pharmacy packs nothing.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -1,4 +1,20 @@
-"""Reads a trading partner's document, in JSON or XML of any version, and checks its events against the standard."""
+"""Reads a trading partner's document, in JSON or XML of any version, and checks its events against the standard.
+
+The rest of the package knows only one form: the JSON of EPCIS 2.0 (docs/spec/gs1.md). Three steps lead to it:
+
+1. The bytes become text, and XML of versions 1.0 to 2.0 becomes JSON. XML that declares entities or refers to another
+   file is refused, because it could fill the memory or read this machine's files.
+2. ``normalise_event`` corrects older names and harmless habits of vendors. It corrects only what has one meaning, so a
+   time without a zone stays invalid unless the event's offset is ``+00:00``.
+3. ``read_event`` checks one event against ``model``. The caller does that for each event, so that a bad one need not
+   lose the others.
+
+An *extension* is a sender's own field, whose name has a prefix, as in ``example:colour``. The JSON-LD ``@context`` must
+give each prefix a namespace. Extensions stay in the event's JSON, which is stored, and are left out of the typed event.
+
+Example: version 1's ``<bizStep>urn:epcglobal:cbv:bizstep:shipping</bizStep>`` becomes ``"bizStep": "shipping"``, and
+the offset ``+0100`` becomes ``+01:00``.
+"""
 
 import codecs
 import json

@@ -1,4 +1,26 @@
-"""EPCIS 2.0 events as GS1 defines them: structure, vocabulary, validation rules and event hash."""
+"""EPCIS 2.0 events as GS1 defines them: structure, vocabulary, validation rules and event hash.
+
+An event says what happened to which objects, when, where and why. Nothing here knows the ledger. GS1's words are:
+
+| word | meaning |
+|---|---|
+| EPC | the URI of one object: a pack (GTIN and serial number), or a container (SSCC) |
+| class | a product or a lot. A quantity counts objects of a class |
+| business step, disposition | what was done, such as ``shipping``; the condition afterwards, such as ``damaged`` |
+| read point, business location | where it happened; where the objects are afterwards |
+| ``ilmd`` | data of new objects, such as their lot and expiry |
+| AI | the number of a field in a barcode: ``00`` SSCC, ``01`` GTIN, ``10`` lot, ``21`` serial number |
+
+One thing has many spellings. So objects are compared by their *canonical* URI, a GS1 Digital Link, and terms by their
+full URI. An event's identity is its hash, which leaves out its ``eventID``, ``recordTime`` and ``errorDeclaration``. A
+declaration that an event was wrong therefore has the hash of that event.
+
+Partners compute the same hash, so the oddities in its code must stay. Tags of the event classes are the JSON's
+``type``.
+
+Example: ``urn:epc:id:sgtin:0614141.107346.2017`` and ``https://id.gs1.org/01/10614141073464/21/2017`` are one pack, and
+the second is canonical.
+"""
 
 import re
 from collections.abc import Iterable, Iterator, Mapping

@@ -1,9 +1,25 @@
-"""Submits the transactions that put an event on the ledger, in this member's name.
+"""Submits the transactions that put an EPCIS event on the ledger, in this member's name.
 
-The ledger refuses events that cannot be true. An event that moves no product, such as a temperature, changes nothing on
-the ledger, but the products that it names must exist.
+An event's type, business step and *dispositions* (the condition of its goods) decide what is done; docs/spec/gs1.md has
+the table. ``found`` are the packs with serial numbers and the containers that it names. *Counted* goods are named only
+by lot and quantity, and are handled after those. To *put aside* is to quarantine, and to *end* is to decommission or
+destroy. ``ilmd`` is GS1's field for the lot and the expiry of new packs.
 
-``EventExecutor`` executes one event. ``ShipmentEventBatcher`` combines events that receive or cancel one shipment.
+A file may contain partners' operations too, and may come twice. So ``EventExecutor.execute`` has five results:
+
+| result | meaning |
+|---|---|
+| transactions | this member's operation was submitted |
+| an empty list | the event moves nothing, such as a temperature. The packs that it names must still exist |
+| None | the ledger has it already, or it is a partner's operation on goods that the ledger has |
+| ``UnconfirmedEventError`` | the ledger does not prove it. The caller stores it as an observation |
+| ``SupplyChainError`` | it is incomplete, or this member cannot do it |
+
+The ledger cannot undo a transaction. So an event checks its packs before it dispenses or transforms the first, and a
+transaction that needs an earlier one waits for its commit.
+
+Example: a pharmacy reports ``receiving`` with the disposition ``damaged``. The node receives the packs, waits for that
+transaction, and then quarantines them, because only then does it hold them.
 """
 
 import logging

@@ -1,7 +1,25 @@
 """Stores a member's captured EPCIS events with their transactions, and finds them for EPCIS queries.
 
-Events can be found by the things that they name. An event that was declared wrong is stored a second time, with the
-declaration. An event that arrives in several spellings is stored once, under the hash of the first.
+An event's ``id`` is its hash (``model``), ``given_id`` is its sender's ``eventID``, and ``number`` is its row id.
+
+| table | a row is |
+|---|---|
+| ``events`` | an event's JSON, the fields that queries filter by, and the ids of its transactions |
+| ``things`` | a canonical URI that an event names, with its role, such as ``parent`` or ``input`` |
+| ``observations`` | what the ledger does not prove of an event |
+| ``plain_ids`` | the hash of an event without short forms, and the id under which that event is stored |
+| ``plain_ids_until`` | the last event that has been checked for a plain id. Older releases add events without one |
+| ``unusable`` | why an event with the inputs of a transformation was refused. The event itself is not stored |
+| ``jobs`` | the result of a capture job |
+
+* An event that arrives in several spellings is stored once, under the hash of the first. Capturing it again changes
+  only its transactions and observations.
+* No event is deleted. A declaration that one was wrong is a second row with the same hash and ``is_wrong``. Queries
+  show both, but neither counts for the contents of containers or for transformations.
+* A page's token has the newest row id at the time of the first page, so later captures do not shift the pages.
+
+Example: one event packs A and B into a case, and a later one takes B out. ``contents`` replays both by their event
+times, and returns A. If the later one is declared wrong, it returns A and B.
 """
 
 import re

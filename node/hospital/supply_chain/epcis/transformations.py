@@ -1,4 +1,19 @@
-"""Tracks EPCIS transformations across events, and propagates recalls from their inputs to their outputs."""
+"""Tracks EPCIS transformations across events, and propagates recalls from their inputs to their outputs.
+
+A *transformation* uses up packs (its inputs) to make others (its outputs), as repackaging does. A recalled medicine
+must not become usable by getting a new label, whichever the node learns first:
+
+* ``TransformationTracker`` guards the making. Events with the same ``transformationID`` may name inputs and outputs
+  separately, even in different documents. So inputs are handled first, and a refused input prevents the outputs.
+  ``unused`` has the codes of such refusals, and ``ends_s`` the inputs' earliest expiry, which repackaging must not
+  extend. If an earlier document has made the outputs already, an unusable input puts them into quarantine.
+* ``RecallPropagator`` handles a later recall. It follows this member's stored events from the recalled packs to all
+  that were made from them. It quarantines those in use, so that this member decides about them. It recalls those that
+  patients have, because only a recall makes pharmacies look for the patient.
+
+Example: a repackager makes packs B1 and B2 from pack A, and B1 is dispensed. Then the maker recalls A by its serial
+number. The repackager's node recalls B1, and puts B2 into quarantine.
+"""
 
 import logging
 from collections import defaultdict
