@@ -1,4 +1,19 @@
-"""Reads the sheets of an xlsx workbook as lines for any reader of CSV, and lists the tables in a folder."""
+"""Reads the sheets of an xlsx workbook as lines for any reader of CSV, and lists the tables in a folder.
+
+Each row becomes one line with tabs, so line numbers are row numbers. Spreadsheets change and hide data, and an import
+must not do so silently:
+
+* A spreadsheet drops an id's leading zeros, and only shows them by the cell's format. So a whole number is written as
+  such a format shows it: 4711 with ``00000`` becomes ``04711``.
+* It keeps only 15 digits of a number. A longer one is written like ``1.23457E+15``, which readers refuse as an id.
+* Dates are written as in ISO 8601, whatever their format.
+* A formula gives its stored result. A workbook with formulas that were never computed is refused, because these cells
+  would seem empty.
+* A hidden sheet is skipped with a warning. Hidden rows are among the lines, and ``Sheet.hidden`` lets the caller
+  decide.
+
+A workbook is a zip archive, and a small one may unpack to a huge size. So the sizes are checked before it is loaded.
+"""
 
 import csv
 import re

@@ -1,4 +1,21 @@
-"""Recognises sensitive topics in what a record says, so that exclusions by label reach records that nobody labelled."""
+"""Recognises sensitive topics in what a record says, so that exclusions by label reach records that nobody labelled.
+
+A *topic* is a label such as ``HIV``, or the category ``genetics``. A missing label can reveal what a patient has
+hidden, and a wrong one hides a harmless record. The first does more harm, so the module labels in doubt.
+
+Text is split into sentences, and *folded*: letter case and accents are removed. Each sentence is judged by itself:
+
+1. Find all listed phrases, and drop those that overlap one in ``MISLEADING``.
+2. A ``TopicRule`` applies if one of its phrases is there. It may require another word ``near`` it, and is off if the
+   sentence has a word of its ``unless``.
+3. A sentence that only denies what it names gets no label, except for the topics in ``NEVER_DENIED``.
+
+Codes are looked up in tables, because some systems send no names. The comments above the word lists and the tables
+explain their notation. A list's whole text also serves as its key in ``_Places``.
+
+Example: "Depression since May" gives ``PSY``. "ST depression" and "Denies depression" give nothing. "Denies depression
+since May" gives ``PSY`` again, because it says more than a denial. "Denies HIV" gives ``HIV``.
+"""
 
 import re
 import unicodedata

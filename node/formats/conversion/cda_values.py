@@ -1,4 +1,20 @@
-"""Reads CDA's data types, and the narrative that they refer to. The elements have no namespaces."""
+"""Reads CDA's data types, and the narrative that they refer to. The elements have no namespaces.
+
+A section's *narrative* is its text for people. A coded entry often has no words of its own, and only refers to a part
+of the narrative by its ``ID``. A ``nullFlavor`` says that a value is unknown, so that element's attributes count as
+empty. A *translation* states the same code or quantity in another system.
+
+* A reference must not copy what the narrative says about other entries. So one to a whole section, to a table or a list
+  with several rows, or to an ID that is used twice, gives no text.
+* A table's row is copied with its headings, because a cell means nothing without its column.
+* A copy keeps the sensitive words of its narrative, or its fact could miss a label.
+* A result that fits no type of FHIR stays text. One that cannot even be text raises ``UnconvertibleError``.
+
+Creating a ``CdaValueReader`` changes the document: it removes struck-out text, and names such as "null".
+
+Example: an entry refers to ``#med1``, a row with the cells "Insulin" and "10 units" under "Drug" and "Morning". Its
+text is "Drug: Insulin; Morning: 10 units". The interval from 0 to 5 becomes the quantity "<= 5", as C-CDA means it.
+"""
 
 import re
 from xml.etree.ElementTree import Element

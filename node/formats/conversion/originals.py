@@ -1,4 +1,20 @@
-"""Converts an original of either format, and gives each fact its lasting id."""
+"""Converts an original of either format, and gives each fact its lasting id.
+
+An *original* is a CDA document or a file of HL7 v2 messages, also as the attachment of a DocumentReference, or a DICOM
+study. It gives one ``Conversion`` for the document, or one for each message. That has *facts*, which are FHIR
+resources, and *gaps* for what was not converted. A fault of a mapper must not lose the original, so it never refuses
+the ingest, and an original that cannot be converted becomes a gap for all types.
+
+A fact's id decides which record it becomes, so ids must stay the same in later releases. An id is a digest of the chart
+(``scope``), the sender, the type and the fact's *key*, such as its order and test. A later original with the same key
+therefore corrects the record, and another sender's never does. A fact without a key, or with one that occurs twice in
+its conversion, is also identified by its content, so it overwrites no other.
+
+Ingest needs an original for classifying and for converting. ``parse_original`` parses a small one once for both.
+
+Example: a message has two equal results without an order number. They get two ids, because they are two measurements. A
+diagnosis that two sections of a document state equally gets one.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator

@@ -2,6 +2,15 @@
 
 An event claims a profile only if it meets all of it: a read that was refused or not served is a plain AuditEvent.
 BALP's request id is the transaction, whose receipt proves the entry.
+
+A ``Line`` is a trail entry in its JSON form. BALP (Basic Audit Log Patterns) describes REST requests, so each action is
+written as the nearest FHIR interaction, and all others as ``operation``. An event has three *agents*: the acting
+member's node, the custodian's node, and the person or member who acted. Its *entities* are what it is about: the record
+or the consent, the patient, and the transaction. Facts for which FHIR has no element are details of that last entity.
+
+Example: a physician of South reads a record of North. The event is a PatientRead, with North as the source, South as
+the destination, and the physician as the recipient. As a *disclosure*, the same read is an export that North has
+observed.
 """
 
 from collections.abc import Mapping, Sequence

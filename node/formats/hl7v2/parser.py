@@ -1,6 +1,20 @@
 """Reads messages of HL7 version 2 as resources: patient, date, confidentiality, codes, text and documents.
 
-The resources only serve to classify a message. ``node.formats.conversion`` translates its clinical content.
+The resources only serve to classify a message. ``node.formats.conversion`` translates its clinical content, and reads
+the fields through ``Hl7Message`` too.
+
+A message is lines, or *segments*, such as PID for the patient. A segment has *fields* between ``|``, a field has
+*repetitions* between ``~``, and each of those has *components* between ``^``. PID-5 is the fifth field of PID. The
+header MSH may choose other separators. Here a repetition is a list of at least six components, with escapes resolved,
+so callers can index these without a check. Fields count from 1, as in HL7, but components from 0.
+
+* Senders break the standard. So a file that is valid UTF-8 is read so whatever MSH-18 says, and a long word in OBX-5 is
+  also tried as an embedded file in base64.
+* Segments about people and insurances are left out of the text, so that a name or an address causes no label.
+* Sizes are checked by counting separators before the message is parsed, because parsing can take seconds.
+
+Example: for ``PID|1||17^^^NORTH~4711^^^SSA``, ``all("PID", 3)`` yields ``["17", "", "", "NORTH", "", ""]`` and a second
+list for 4711. ``first("PID", 3)`` is ``"17"``.
 """
 
 import re

@@ -1,4 +1,20 @@
-"""Compares the medicines of all senders: a row for each medicine and dose, with what speaks against it."""
+"""Compares the medicines of all senders: a row for each medicine and dose, with what speaks against it.
+
+No sender knows all that a patient takes, and any list may be partial. So this module never ends one sender's medicine
+because of another. It keeps the medicine current, and adds a *warning* for the clinician to check, or a milder
+*remark*. ``MedicineEntry`` decides each entry's own state, and ``docs/spec/chart.md`` has the rules for readers.
+
+* A *complete list* claims to have all medicines of its sender. A newer one that ends a stay questions every current
+  medicine that it lacks, except ward orders. Any other questions only its own hospital's prescriptions.
+* If some medicines could not be read, no list is said to lack one. An exclusion may hide one unnoticed, so the warning
+  always says "as far as it is shared". Other words would reveal the exclusion.
+* A *halt* is a stop, a hold or a "do not give". Another hospital's halt is shown whatever its date. A hospital's own
+  earlier stop is only history. A ward's routine stop of its own order is only a remark.
+* Two current entries of one substance warn of each other if their names or their doses differ.
+
+Example: North has prescribed ramipril in March. South's discharge list of May lacks it. It stays among the current
+medicines, after those without a doubt, and with the warning that it is not on that list.
+"""
 
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence

@@ -1,4 +1,20 @@
-"""Writes the text of a summary's sections."""
+"""Writes the text of a summary's sections.
+
+Many viewers show only this XHTML, so a clinical element that it omits is lost to the reader. Therefore the module lists
+what it does not print, and prints all other elements with their names, also those that it does not know. A value that
+it cannot print, such as an attachment, reads "(see the entry)".
+
+* A *row* has the entries that say the same, and the first stands for all. Each *group* of rows, such as "Not current",
+  is a table. ``sections`` decides about rows and groups.
+* A row's details begin with its warnings, each after "Check:". The elements that are clear without a name, such as a
+  result's value, come before those that need one.
+* A dosage is printed with all its elements, because its text alone often lacks the dose or the maximum.
+* Different tests with one name also show their codes.
+* All text from records is escaped.
+
+Example: the dosage ``{"text": "With food", "asNeededBoolean": true, "maxDosePerAdministration": {"value": 2, "unit":
+"tablets"}}`` reads "With food, as needed, max dose per administration 2 tablets".
+"""
 
 import re
 from collections import defaultdict

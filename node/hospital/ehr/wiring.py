@@ -1,4 +1,20 @@
-"""Wires the components that read a hospital's EHR, and reports their status."""
+"""Wires the components that read a hospital's EHR, and reports their status.
+
+Data comes from the EHR in three ways, and all of them use the master patient index (``index``) to find the chart:
+
+* FHIR searches. ``pulls`` synchronises one chart, and ``progress`` stores how far that is. Three workers start pulls:
+  ``files`` for whole charts ("file" is an old word for a chart), ``first`` for urgent searches, and ``refreshes`` for
+  periodic ones. They run only with ``source.fhir``.
+* HL7 v2 messages. ``listener`` receives them, ``admissions`` puts them into the ``inbox``, and the inbox applies them.
+  ``messages`` stores those that become records. A *parked* message has failed, and waits for its cause to change.
+* Bulk Data exports, which ``exports`` imports.
+
+``system`` is the identifier system of the hospital's MRNs. Without it, the inbox and the discovery do not run.
+``answering`` has the components that answer other hospitals, and ``coverage`` tells readers what is not copied.
+
+Some components need each other, such as the index and the synchroniser. The one that is built first gets its callbacks
+assigned here afterwards, so the order of the lines matters. The caller starts ``workers``.
+"""
 
 from collections.abc import Iterator
 from functools import partial

@@ -14,7 +14,7 @@ derives all tasks again, and looks the id up. So nobody decides about other peop
 tasks are shown, and the kinds take turns for these places, so that a flood of one kind hides no other.
 
 Example: an ADT message names Bob under Ann's MRN, and the desk gets an ``overlay``. The decision ``same`` accepts the
-new details, and ``different`` keeps Ann's. If her details change before the desk decides, it gets ``task.not_found``.
+new details, and ``different`` keeps Ann's. If her stored name changes first, the decision gets ``task.not_found``.
 """
 
 import logging

@@ -1,7 +1,21 @@
 """Lets clinicians and the registration desk find patients.
 
-Nobody can list patients: a search needs an MRN, or a name and a birth date. In an emergency the other hospitals are
-asked too, and before a consent request they confirm an exact match. Each hospital logs a search before it responds.
+Nobody can list patients: a search needs an MRN, or a name and a birth date. Each hospital logs a search before it
+responds, so a search that cannot be logged shows nothing. ``who`` is a practitioner's DID as bytes, or the name of a
+person in a staff role as text. A hospital returns at most ten patients. There are three searches:
+
+* At this hospital. The family name is enough, and typing errors are allowed. Such a match is not *exact*.
+* In an emergency (``everywhere``). This also asks the EHR and the other hospitals, and can register the patients who
+  have no chart. Other hospitals need a given name too. One that is not finished gives no response, and is listed as
+  *silent*: a partial response would say that it does not know the patient.
+* Before a consent request (a *discovery*). Other hospitals only confirm an exact match who can answer that request, and
+  tell the patient that she was found. They register nobody.
+
+A clinician's searches by MRN alone, and discoveries, have quotas, because somebody could try one value after the other.
+The patients whom a clinician has found are remembered for twelve hours, so that the next pages can name them.
+
+Example: South knows Anna Berg. A clinician at North types "Ana Berg" and the right birth date. An emergency finds her,
+as an inexact match. The search before a consent request does not.
 """
 
 import logging

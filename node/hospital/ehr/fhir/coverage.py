@@ -1,4 +1,23 @@
-"""Reports how much of a chart this hospital has copied from its EHR, and schedules the rest."""
+"""Reports how much of a chart this hospital has copied from its EHR, and schedules the rest.
+
+A reader must not take a missing copy for "there is nothing". So each type that they may read, and that is not fully
+copied, gets a *gap* with a cause (docs/spec/ehr.md, What readers see). ``lacks`` is the field for gaps.
+
+A *kind* is a FHIR type. It is *wanted* if somebody may read it and this hospital may copy it. It is *due* if it was not
+searched yet, may have changed, or is *stale*: last searched more than twice ``refresh_minutes`` ago.
+
+* Asking for the gaps also starts the sync. Due kinds are copied urgently. A copy that is only older than
+  ``refresh_minutes`` is refreshed in its turn, and has no gap.
+* A reader waits briefly for a stale kind, because that sync is usually quick. Nobody waits for an EHR that is down.
+* Allergies and medicines are *reread* for each reader if their copy is older than ``fresh_seconds``.
+* A read by id asks for no gaps, so the key's release checks the age instead. An emergency does not wait there.
+* The patient's own access and a study *demand* a sync without any consent. Other readers' gaps ignore these demands,
+  which would reveal them.
+* For a study, a stale copy is no gap. Otherwise a study too large for its timeout could never be complete.
+
+Example: ``refresh_minutes`` is 60. A reader of Conditions that were copied 90 minutes ago gets them at once, and a
+refresh is queued. After three hours the reader waits, and gets the gap ``copying`` if the EHR is too slow.
+"""
 
 import logging
 from collections.abc import Collection, Mapping, Sequence

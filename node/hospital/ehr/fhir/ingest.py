@@ -8,8 +8,8 @@ resource whose digest is unchanged, so an empty digest makes it ingest that reso
 * A rejected resource becomes a sync problem, and blocks no other: a rejected batch is halved until the culprit is
   alone. An outage is raised instead, because nothing is wrong with the resources.
 * A resource without its Binary or its Medication is stored anyway, with a problem and an empty digest.
-* A resource that the patient's consent does not let this hospital add is remembered as ``denied``. While that entry
-  stays, the same content is not submitted again.
+* A resource that the patient's consent does not let this hospital add is remembered as ``denied``. The same content is
+  not submitted again until her consents change.
 * An *answer* is staff's decision about an unclear resource: the id of its record, or ``new``.
 * A deleted resource is marked as entered in error. If it is another patient's, its earlier versions are blocked too.
 * A *lost erasure* is an erased record whose keys for finding duplicates are lost too, such as after a restore. Ingest

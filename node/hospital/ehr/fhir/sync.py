@@ -1,8 +1,25 @@
 """Synchronises one patient's chart with the EHR, or with a Bulk Data export of it.
 
-A pull searches type by type, and ingests only what has changed. A record is withdrawn only if a read shows that the EHR
-no longer has it for this patient: a search may leave a resource out for many reasons. A failed request becomes a
-problem of the type or the resources that need it, and the pull goes on.
+A *pull* finds the chart's person in the EHR by MRN, searches the types that are due, and ingests what has changed.
+
+* A *kind* is a FHIR resource type, and a *name* is ``Type/id``.
+* The chart's *copies* map each name to its record, and to a digest of the content that was last ingested.
+* A *reading* says when a kind was last searched in full. A *notice* announces a change in the EHR. A reading has the
+  count of notices from before its search, so a notice that arrives during the search keeps the kind due.
+* An *increment* is a search for only recent resources. It cannot show that a resource is gone.
+* A *part* is a Binary or a Medication, which is embedded in the record that refers to it. It can change while that
+  resource stays the same, so it has a digest of its own.
+* A *problem* says why a kind or a resource is missing or outdated. Readers get it as a gap.
+
+A record is withdrawn only if a read shows that the EHR no longer has it for this patient: a search may leave a resource
+out for many reasons. While the EHR withholds a part of a search, a 404 does not show a deletion, but a 410 does. If the
+FHIR server was replaced, the records that only the former one had stay.
+
+A failed request becomes a problem of the type or the resources that need it, and the pull goes on. An outage of the
+whole EHR interrupts it. Observations wait if the search for reports fails, because they inherit the reports' labels.
+
+Example: the copies have ``Condition/1`` and ``Condition/2``, and a full search finds only the first, unchanged. The
+node reads ``Condition/2``. After a 410 it withdraws the record. After a 403 it keeps the record, and stores a problem.
 """
 
 import logging

@@ -1,6 +1,23 @@
 """Turns the EHR's HL7 v2 messages into events of the master patient index (IHE PAM, ITI-30 and ITI-31).
 
-Every ADT message updates the demographics. What a message announces is copied from the FHIR server.
+ADT messages report admissions, discharges, transfers and changes of identity. But messages of all types pass here,
+because each may name a visit or announce news. A *notice* is a parsed message, and a *subject* is one of its patients
+(PID). A subject's ``report`` has their demographics, and ``former`` the MRNs that they had before (MRG-1).
+
+``check`` does no I/O, so it can run before a message is acknowledged. The inbox calls ``carry_out`` later, and again
+after a failure. That updates the visits and the index for each subject, has the announced types copied from the FHIR
+server, and finally stores the message's clinical content. So an admission takes effect even if its content cannot be
+stored yet.
+
+* Every ADT message updates the demographics. If they seem to be another person's, the index *holds* the MRN for the
+  desk. With ``may_hold=False``, as within a merge, it ignores such demographics instead.
+* A *merge* says that two MRNs are one person's, and retires one. A *renumbering* replaces an MRN. A *link* relates two
+  that both stay, and an *unlink* undoes that or a merge. A *misfit* is a subject who does not fit their chart, and so
+  is the one who leaves it in an unlink.
+* Only an identifier of this hospital's assigning authority is an MRN, or one without an authority that stands alone.
+* Another patient in MRG-1 of an ADT event that relates no MRNs is refused, because ignoring it could lose a merge.
+
+Example: an A40 has 23 in PID-3 and 17 in MRG-1. The index gets the demographics under 23, and the merge of 17 into 23.
 """
 
 import dataclasses

@@ -1,7 +1,21 @@
 """Receives HL7 v2 messages over MLLP, and sends their acknowledgements.
 
+MLLP is TCP with a *frame* around each message: the byte 0x0b before it, and 0x1c and a carriage return after it. The
+sender is usually an integration *engine*, with a connection for each of its *channels*. It waits for the
+acknowledgement (ACK), and repeats a message that gets none. This module does not interpret messages.
+
 An admission lets clinicians read, and MLLP has no authentication. So only the listed senders may connect, and over TLS
-only with a trusted certificate.
+only with a trusted certificate. Any other address is a *stranger*.
+
+* A frame over 16 MiB is still read to its end, so that it can be refused with an ACK. Otherwise its sender would repeat
+  it, and send nothing else. Only its beginning is kept, which names the patient who gets a gap.
+* A connection may be idle for any time, but a message that has begun must arrive within a minute.
+* A 17th connection replaces the one that has been idle longest, because a firewall may have dropped that one silently.
+* A connection that sends nothing is no problem: monitors check a port in that way.
+* A *disconnect* for a fault is reported for five minutes, or until it is *repaired* by a message on a newer connection.
+
+Example: a misconfigured channel fails every 30 seconds, while another channel of its engine delivers messages. These do
+not count as the repair until the first channel has not failed for 60 seconds, which is twice its pause.
 """
 
 import ipaddress

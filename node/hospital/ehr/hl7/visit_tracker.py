@@ -1,4 +1,23 @@
-"""Records what HL7 v2 messages say about visits and protections."""
+"""Records what HL7 v2 messages say about visits and protections.
+
+A person's *history* has their visits, and the *fingerprints* of the messages that were carried out. Its keys are
+digests. A message makes a *statement* about its visit, such as "admitted" or "discharged", which is merged into that
+history. This module declares no treatment: it has the person's charts reviewed afterwards (docs/spec/stays.md). A
+*protection* is the EHR's mark that a patient must not be shared as usual.
+
+* An ADT message, or any message with a protection, is carried out once for each of its patients. Its fingerprint is
+  stored last, together with the visit, so a message that fails halfway can be sent again.
+* Protections and opt-outs come first, and the EHR is asked for them before a new chart is registered. Otherwise the
+  ledger or the partners could learn of a visit that must stay private. An older message ends no newer protection.
+* A result or an order can open an inpatient stay whose admission was missed, if its patient fits the MRN. During a stay
+  it shows that the patient is still there, which is stored at most once an hour (``heard_s``).
+* A result or a mere update does not bring a forgotten patient back. An admission does.
+* A moved visit is cancelled for the wrong patient, and continues for the right one. Its messages are withheld until the
+  desk has decided.
+
+Example: an A01 admits Ann, and an A03 discharges her. The engine then repeats the A01. Her history has its fingerprint,
+so neither her demographics nor her visit change.
+"""
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial

@@ -1,4 +1,23 @@
-"""Feeds events into the master patient index, and carries out their effects."""
+"""Feeds events into the master patient index, and carries out their effects.
+
+The index knows which MRNs and charts belong to one person. Its rules are in ``mpi``: an *event*, such as an admission
+or a merge, changes the state of an MRN and returns *effects*. This module does the work that they ask for, with the
+ledger, other stores and other hospitals. ``docs/spec/identity.md`` has the rules for integrators.
+
+* A *link* relates two charts, with a *grade*: ``match``, ``possible``, ``distinct`` or ``ended``. Its ``by`` names the
+  person who has decided it. It is empty if no person here has, and ``BY_MERGE`` if it is inherited through a merge.
+* A *merge* of two charts moves no records. It is a match between two of this hospital's charts, so it can be undone.
+  Each inherits the other's matches at other hospitals, and loses them again if the merge is undone.
+* A merge in the EHR does not overrule the desk. If a person has kept the charts apart, it only makes the link possible.
+* ``merge_height`` is the ledger's height at a merge. Later records may be either person's, so they are withheld if the
+  merge is undone, until the desk assigns them.
+* An MRN is *held* while the EHR seems to describe another person under it. Visits during a hold count only if the
+  person turns out to be the same.
+
+Example: the EHR merges MRN 17 into MRN 23, and both have charts. They become a match, and a chart at South that matches
+17 now matches 23 too. A result arrives. Then the EHR undoes the merge: the two charts become ``distinct``, 23 loses its
+match at South, and the result is withheld.
+"""
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from itertools import product

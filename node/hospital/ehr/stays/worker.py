@@ -1,4 +1,27 @@
-"""Makes the ledger agree with the treatments that ``rules`` derive. Nothing else in a node declares or ends one."""
+"""Makes the ledger agree with the treatments that ``rules`` derive. Nothing else in a node declares or ends one.
+
+A *treatment* is the hospital's declaration on the ledger that it treats a patient, which lets its clinicians read
+(docs/spec/stays.md). No message changes one directly. A *review* loads a chart's *situation*, such as its visits and
+protections, derives the treatment that it should have, and sends a transaction if the ledger differs. So a review can
+be repeated at any time. It covers all matched charts of the person. Charts in care are also reviewed every six hours,
+which prolongs a long stay in time.
+
+A chart's *row* has what the visits do not tell: a declaration or an end by hand, and ``expected``. Those are the
+*terms* (end and reason) that the ledger had, followed by those of transactions under way. They are stored before a
+transaction is sent, so the worker recognises its own change after a crash. Other terms are a change that the store does
+not know:
+
+* A treatment that no visit or declaration explains is *adopted*, and counts like a declaration. Otherwise a restore
+  would lock the clinicians out.
+* If the ledger's treatment has ended, or ends earlier than expected, the row's declaration and earlier visits no longer
+  count. Otherwise a restore would open the chart again.
+
+After a start, no review runs until the ledger is current, and the node has asked its peers for opt-outs and
+protections.
+
+Example: the node is restored to Monday's backup, and so lacks Tuesday's admission. The ledger has that treatment, but
+the row expects none. It is adopted, and lasts until it expires or the discharge arrives.
+"""
 
 import heapq
 import logging

@@ -3,8 +3,8 @@
 ``planner`` explains the plan's terms. A record is named by its first version, and ``ids`` maps the planned names of new
 records to their real ids. *Facts* are the keys by which duplicates are found. The order of work is:
 
-1. Register the new records. From protocol version 2 on they share a transaction, and their ids are known before they
-   are encrypted, so their contents can refer to each other.
+1. Register the new records. From protocol version 2 on they share transactions, and their ids are known before they are
+   encrypted, so their contents can refer to each other.
 2. Register the corrections. Each names the version that it replaces, so it first waits until the ledger has that one.
 3. *Tighten* the stored records that now lack a label or a category.
 4. Remember the new names under which known contents came.

@@ -1,7 +1,24 @@
 """Plans what an ingest request does to a patient's records, before anything is stored.
 
-The planner finds candidate records in a ``chart_view``, asks ``record_identity`` about each delivery, and returns the
-steps for ``ingest_executor``. Planning blocks on the disk.
+The planner finds candidate records in an ``IngestRecordLookup``, asks ``decide_record_identity`` about each delivery,
+and returns the steps for ``executor``. Planning blocks on the disk. ``docs/spec/ingest.md`` has the rules.
+
+* A *delivery* is one content of the request. Its *facts* are the keys by which duplicates are found.
+* A *verdict* says what it is: a new record (``ADDING``), a new version (``CORRECTING``), or a repeat that can only add
+  labels (``REPEATING``). The verdicts ``ask``, ``erased`` and ``nothing`` store nothing.
+* A *pairing* is what the rest of its file tells about an entry, such as the record that it is despite a new id.
+* A record is named by the id of its first version. A new one has no id yet, so its name begins with ``PLANNED``.
+* *Topics* are labels, and the category genetics. A *whole* is a record such as a report, and its results are *parts*.
+* A *lost* version is on the ledger, but this node lacks its content. A delivery that fits it *fills* it, as a
+  correction. Little else is known of it, so it is recognised by its kind, day and length.
+
+A plan has three passes. First, each delivery is decided in its order, and each new version is entered in the lookup as
+if it were stored, so that later deliveries see it. Second, references to later entries are resolved. Third, labels pass
+between related records. They pass before anything is stored, so that no new version is readable without them.
+
+Example: a file has a stored result again, unchanged, and a new report with the label ``HIV`` that refers to it. The
+verdicts are ``same`` and ``different``. The plan's ``topics`` give the result that label too, and its ``part_links``
+join both records, so that an exclusion of one covers the other.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence

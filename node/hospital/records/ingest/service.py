@@ -1,6 +1,24 @@
 """Ingests delivered contents as records. Imports, the gateway and single uploads all take this path.
 
-``ingest_planner`` decides what happens to each content, and ``ingest_executor`` executes the plan.
+The service parses each content, and refuses it if it is about another patient. Then ``planner`` decides what happens to
+it, and ``executor`` stores that. Both run under the patient's lock, so that two requests cannot both find the same
+resource new. ``docs/spec/ingest.md`` has the rules.
+
+* A *delivery* is one content with what its sender says about it. ``about`` is the metadata, and ``how`` the options.
+* Its *facts* are the keys by which duplicates are found. They are not the clinical facts of a conversion.
+* A record is known by ``first``, the id of its first version. *Topics* are labels, and the category genetics.
+* With ``once``, a single upload is deduplicated like an import. Without it, the upload is not planned: it is a new
+  record, or the correction that its sender names.
+* *Twins* are the stored records that such a new record repeats. It inherits their labels and exclusions, so that a
+  second upload reveals nothing that the patient has hidden. If she has erased them all, it is refused.
+* A *lost* record is on the ledger, but this node cannot open its content, such as after a restore. A content that fits
+  it *fills* it: it becomes that record's next version, and not a second record.
+
+A resource needs many times its size in memory, so those over 4 MiB are parsed one at a time. A content that is too
+large to parse is encrypted as it arrives, and classified by its *outline*, which lacks the attachments.
+
+Example: a result is imported twice. The first answer is ``different``, and adds a record. The second is ``same``. If it
+is then uploaded without ``once``, the chart gets a second record, whose ``duplicate_of`` names the first.
 """
 
 import logging

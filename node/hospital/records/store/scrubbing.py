@@ -1,7 +1,19 @@
 """Finds records that this member should hold and cannot decrypt, before a reader needs them.
 
-Each minute the node checks its newest records and the next ones in the order of their ids, which is a random order. It
-chooses them from the ledger, because an outdated store does not know what it lacks.
+Each minute, in a *round*, the node checks its newest records and the next ones in the order of their ids, which is a
+random order. It chooses them from the ledger, because an outdated store does not know what it lacks. The *cursor* is
+the beginning of an id, and is stored, so a restart continues there. After a restore, one round checks all records.
+
+* A record is *expected* if the ledger says that this member must keep it, and the operator has not listed it as *lost*.
+* An expected record that does not open is *missing*. Rounds check missing records again, because they may come back.
+* A small record is decrypted. Of a large one, only the key and the length are checked, unless it is missing already.
+  ``vault verify`` reads everything.
+* A round takes at least 100 records, and at least its share of all possible ids. Ids are evenly spread, so a pass ends
+  within 30 days without counting the records.
+* A bucket without an owner's mark gets one after a round. If it has none of the sampled ciphertexts that should be
+  there, it is suspect instead: it may be the wrong bucket.
+
+Example: with 10,000 records, a pass takes 100 minutes. With 50 million, each round takes about 1,160 records.
 """
 
 import logging
