@@ -5,10 +5,10 @@ from functools import partial
 from msgspec import UNSET
 
 from caretrace.answers.fields import Omittable
-from caretrace.protocol.consent import Provision
 from caretrace.protocol.declaring import StateReader
 from node.ledger.contracts.consent import CARE_TEAMS
 from node.ledger.contracts.entries import CONSENTS, PEOPLE, ConsentEntry, Patient, Practitioner
+from node.ledger.contracts.former_dids import with_former_dids
 from node.ledger.views.rendering import LIST_LENGTH_MAX, format_time_ms, walk_linked_list
 
 
@@ -21,7 +21,7 @@ def show_end_of_access(state: StateReader, reader: bytes, chart: bytes, time_ms:
     if not isinstance(patient, Patient):
         return UNSET
     entries = walk_linked_list(patient.newest_consent, partial(CONSENTS.get, state), LIST_LENGTH_MAX)
-    rules = [entry for _, entry in entries if _is_about_reads_of(state, entry.provision, reader)]
+    rules = [entry for _, entry in entries if _is_about_reads_of(state, entry, reader)]
     exclusions_ms = [_start_ms(rule) for rule in rules if rule.is_exclusion and _is_in_force(rule, time_ms)]
     ends_ms = []
     for consent in rules:
@@ -37,16 +37,18 @@ def show_end_of_access(state: StateReader, reader: bytes, chart: bytes, time_ms:
     return format_time_ms(max(ends_ms)) if ends_ms else UNSET
 
 
-def _is_about_reads_of(state: StateReader, provision: Provision, reader: bytes) -> bool:
+def _is_about_reads_of(state: StateReader, rule: ConsentEntry, reader: bytes) -> bool:
+    provision = rule.provision
     person = PEOPLE.get(state, reader)
     if not isinstance(person, Practitioner) or (provision.actions and "read" not in provision.actions):
         return False
+    dids = {*with_former_dids(state, reader)} if rule.is_exclusion else {reader}
     teams = (CARE_TEAMS.get(state, team) for team in provision.care_teams)
     return (
-        reader in provision.practitioners
+        not dids.isdisjoint(provision.practitioners)
         or person.member in provision.members
         or f"{person.member}/{person.role}" in provision.roles
-        or any(team is not None and reader in team.practitioners for team in teams)
+        or any(team is not None and not dids.isdisjoint(team.practitioners) for team in teams)
     )
 
 

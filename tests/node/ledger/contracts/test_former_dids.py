@@ -3,17 +3,28 @@
 from random import Random
 
 import pytest
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from caretrace.protocol.access import RequestAccess
-from caretrace.protocol.consent import ChangeCareTeam, EndExclusion, Exclude, Grant, Provision
+from caretrace.protocol.consent import (
+    PROVISIONS_MAX,
+    PROVISIONS_PER_GRANTEE_MAX,
+    ChangeCareTeam,
+    EndExclusion,
+    Exclude,
+    Grant,
+    Provision,
+    Revoke,
+)
 from caretrace.protocol.emergency import Vouch
-from caretrace.protocol.people import Delegate, RevokePractitioner, SetFormerDids
+from caretrace.protocol.people import FORMER_DIDS_MAX, Delegate, RevokePractitioner, SetFormerDids
 from caretrace.protocol.transaction import derived_id
 from node.ledger.contracts.access_decisions import decide_for_delegate, max_decisions_per_transaction
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.views.access import predict_access_decision
 from node.ledger.views.delegates import find_delegate_restrictions
+from node.ledger.views.ended_access import show_end_of_access
 from tests.support.break_glass_ledger import Glass
 from tests.support.small_ledger import Actor, service
 
@@ -254,6 +265,41 @@ def test_the_consents_of_a_former_did_count_towards_the_work_of_a_block(story):
     story.link(story.ben)
 
     assert most() == before // 2
+
+
+def test_long_consents_about_many_former_dids_leave_room_for_one_read(story):
+    former = [Actor(f"earlier-{number}") for number in range(FORMER_DIDS_MAX)]
+    for each in former:
+        story.enrol(each)
+    named = {"practitioners": tuple(each.key for each in former)}
+    below = PROVISIONS_MAX - 1
+    for _ in range(PROVISIONS_PER_GRANTEE_MAX // PROVISIONS_MAX):
+        story.share(*[deny(categories=("imaging",))] * below, **named)
+        story.block(deny(*[permit(purposes=("HRESCH",))] * below, categories=("imaging",), **named))
+    story.share()
+
+    assert (story.link(*former), story.read()) == ("ok", "ok")
+
+
+def test_a_block_of_a_former_did_looks_like_any_other_end_of_access(story):
+    story.share()
+    story.link(story.ben)
+    story.block()
+
+    ends = [
+        show_end_of_access(story.ledger.state, each.key, story.pia.key, story.time_ms)
+        for each in (story.ben, story.new)
+    ]
+
+    assert ends[0] == ends[1] is not UNSET
+
+
+def test_a_grant_to_a_former_did_has_never_been_an_access_that_could_end(story):
+    consent = story.share(**story.old_ben)
+    story.link(story.ben)
+    assert story.do("consent.revoke", Revoke(consent), [story.pia]).code == "ok"
+
+    assert show_end_of_access(story.ledger.state, story.new.key, story.pia.key, story.time_ms) is UNSET
 
 
 @pytest.mark.parametrize(
