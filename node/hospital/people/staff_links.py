@@ -7,6 +7,7 @@ officer and logins all link through it.
 * **Each DID of a person names all the others**, also a revoked one, because it may be reinstated.
 * **Only this member's lists change.** A DID at another hospital is named, but gets its own list only from there.
 * **Another hospital's list never draws in this member's staff.** Otherwise its mistake would block a colleague.
+  Its other DIDs are taken over if there is room for them all.
 * **A separation is remembered**, so that no login links the two again, and the officer is not asked twice.
 
 Example: Ben-2 is linked to Ben. Linking Ben-3 to either of them gives each of the three a list with the other two.
@@ -66,15 +67,30 @@ def plan_link(state: StateReader, member: str, dids: Collection[bytes]) -> list[
     Raises:
         StaffLinkError: the person would have too many DIDs.
     """
-    own = [did for did in dids if _is_own(state, member, did)]
-    foreign = [did for did in dids if did not in own]
-    if foreign:
-        own += _own_dids_naming(state, member, foreign)
-    person = {each for did in own for each in with_former_dids(state, did)}
-    person |= {each for did in foreign for each in with_former_dids(state, did) if not _is_own(state, member, each)}
+    foreign = [did for did in dids if not _is_own(state, member, did)]
+    naming = _own_dids_naming(state, member, foreign) if foreign else []
+    person = _reached_by_own_lists(state, member, [*dids, *naming])
     if len(person) > FORMER_DIDS_MAX + 1:
         raise StaffLinkError("staff.too_many_dids", f"a practitioner can have at most {FORMER_DIDS_MAX} other DIDs")
+    stated_elsewhere = (each for did in foreign for each in load_former_dids(state, did))
+    with_elsewhere = person | {each for each in stated_elsewhere if not _is_own(state, member, each)}
+    # Attack: the other hospital fills its list, so that this one cannot link at all.
+    if len(with_elsewhere) <= FORMER_DIDS_MAX + 1:
+        person = with_elsewhere
     return _changes(state, member, {did: person - {did} for did in person})
+
+
+def _reached_by_own_lists(state: StateReader, member: str, dids: Collection[bytes]) -> set[bytes]:
+    """Follow this member's lists to their ends. They differ after a change that was interrupted, or after a move."""
+    reached = {*dids}
+    unread = [*reached]
+    while unread:
+        did = unread.pop()
+        if _is_own(state, member, did):
+            further = {*load_former_dids(state, did)} - reached
+            reached |= further
+            unread += further
+    return reached
 
 
 def plan_separation(
