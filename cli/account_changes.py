@@ -5,7 +5,7 @@ the person (``node.hospital.people.login_accounts``). So ``setup login``, ``logi
 """
 
 from collections.abc import Sequence
-from typing import Literal, NamedTuple
+from typing import Literal
 
 from caretrace.answers.staff_links import LoginAccount
 from caretrace.client.errors import CareTraceError
@@ -16,28 +16,10 @@ from caretrace.operations.staff_links import LOGIN_ACCOUNTS
 from caretrace.protocol.people import FORMER_DIDS_SINCE
 from cli.session import home_of_node, load_config_in_force
 from cli.summary import format_count
+from node.hospital.sso.account_schemes import AccountScheme
 from node.settings.config import GatewaySettings
 
 Outlook = Literal["unchanged", "linked", "mapped", "by fhirUser", "not recognised"]
-
-
-class AccountScheme(NamedTuple):
-    """The two settings that decide which account a login is."""
-
-    issuer: str
-    person_claim: str
-
-    @classmethod
-    def of(cls, settings: GatewaySettings) -> "AccountScheme":
-        """Return the scheme of some settings, with the preset's claim as the default."""
-        # Imported late: it loads the library that reads tokens.
-        from node.hospital.sso.presets import user_token_rules
-
-        return cls(settings.issuer, user_token_rules(settings).person_claim)
-
-    def subject_of(self, value: str) -> str:
-        """Return the subject of an account whose claim has this value."""
-        return value if self.person_claim == "sub" else f"{self.person_claim}={value}"
 
 
 class KnownAccounts:
@@ -45,18 +27,15 @@ class KnownAccounts:
 
     def __init__(self, session: Session) -> None:
         """Ask the node."""
-        from node.hospital.sso.presets import PRESETS
-
         found, _ = call_operation(session, LOGIN_ACCOUNTS, NoQuestion())
         self.accounts = found.accounts
         self.can_link = found.can_link
         in_force = AccountScheme.of(load_config_in_force(home_of_node(session)).gateway)
-        self._claims = {in_force.person_claim, *(each.person_claim for each in PRESETS.values())} - {"sub"}
+        self._claims = [in_force.person_claim]
 
     def value_of(self, subject: str, scheme: AccountScheme) -> tuple[str, str]:
-        """Return the claim of a subject, and its value. A ``sub`` may contain ``=``, so only known claims count."""
-        claim, is_split, value = subject.partition("=")
-        return (claim, value) if is_split and claim in {*self._claims, scheme.person_claim} else ("sub", subject)
+        """Return the claim of a subject, and its value."""
+        return scheme.split(subject, self._claims)
 
     def outlooks(self, scheme: AccountScheme) -> list[tuple[LoginAccount, Outlook]]:
         """Return each account, and whether the node recognises its person when they log in under a scheme."""
@@ -79,7 +58,7 @@ class KnownAccounts:
         return [(each, outlook(each)) for each in self.accounts]
 
     def _fits(self, issuer: str, subject: str, scheme: AccountScheme) -> bool:
-        return (issuer, self.value_of(subject, scheme)[0]) == scheme
+        return scheme.fits(issuer, subject, self._claims)
 
     def format_loss(self, outlooks: Sequence[Outlook]) -> str:
         """Say whose blocks would be lost; empty if nobody's."""

@@ -7,11 +7,12 @@ from pathlib import Path
 from caretrace.answers.staff_links import LoginAccount, NewAccount
 from caretrace.client.errors import usage_error
 from caretrace.client.session import Session
-from cli.account_changes import AccountScheme, KnownAccounts
+from cli.account_changes import KnownAccounts
 from cli.import_files import TableInput, read_file_or_sheets, unreadable_file_error
 from cli.summary import format_count
 from node.hospital.access_log.formats import AuditFileReader, Values, read_table_fields
 from node.hospital.access_log.ingest import InvalidAuditEventError, TableHeaderError, UnreadableInputError
+from node.hospital.sso.account_schemes import AccountScheme
 from node.settings.config import LogSourceSettings
 
 _COLUMNS = {"old": ("old", "old account", "did"), "new": ("new", "new account")}

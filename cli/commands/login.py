@@ -16,12 +16,13 @@ from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.lookup import call_operation
 from caretrace.client.session import Session
 from caretrace.operations.staff_links import MAP_ACCOUNTS, AccountMapping
-from cli.account_changes import AccountScheme, KnownAccounts, describe_coming_loss
+from cli.account_changes import KnownAccounts, describe_coming_loss
 from cli.command import CommandGroup, CommandResult
 from cli.layout import ColouredVerdict, format_fields, format_table, printable
 from cli.options import with_options, with_read_only_session
 from cli.session import home_of_node
 from cli.summary import StatusMark, format_count
+from node.hospital.sso.account_schemes import AccountScheme
 from node.settings.config import GatewaySettings
 from node.settings.home import load_config
 

@@ -18,7 +18,7 @@ from caretrace.keys.certificate_check import check_certificate
 from caretrace.keys.certificates import CertificateError, read_certificates, read_with_key
 from caretrace.keys.private_file import write_private
 from caretrace.keys.server_certificate import ServerCertificate
-from cli.account_changes import AccountScheme, describe_coming_loss
+from cli.account_changes import describe_coming_loss
 from cli.commands.login import prompt_browser_login, read_client_secret
 from cli.commands.setup.wizard import NONE, Changes, SetupWizard
 from cli.commands.source import check_ehr_searches, ensure_ehr_client_keys
@@ -26,6 +26,7 @@ from cli.founding.new_member import session_for_home
 from cli.passphrases import CliPassphraseSource
 from cli.prompts import ask_yes_or_no, confirm, print_status, should_confirm
 from cli.settings_file import write_if_changed
+from node.hospital.sso.account_schemes import AccountScheme
 from node.settings.addresses import is_port_open
 from node.settings.config import CONVERTED_MESSAGES, OVER_TLS, GatewaySettings, parse_host_port, without_default_port
 from node.settings.gateway_config import BEHIND_PROXY

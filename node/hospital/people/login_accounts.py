@@ -9,6 +9,7 @@ A *clue* is something by which a later login shows that it is the same person:
   ``fhirUser`` at the new issuer.
 
 A clue only leads to a link, and never to the old key, because a provider may give the value to somebody else.
+A ``fhirUser`` that more accounts have than one person can is a *placeholder* of the provider, and no clue.
 
 Example: Ben's account is deleted, and made again with another ``sub``. Its first token has ``Practitioner/17``, as the
 old one had. So ``remember`` returns the old DID, and the node links both before Ben reads.
@@ -24,12 +25,14 @@ import msgspec
 from msgspec.structs import replace
 
 from caretrace.protocol.codec import encode
+from caretrace.protocol.people import FORMER_DIDS_MAX
 from node.hospital.people.staff_links import ABOUT_STAFF, BY_PRACTITIONER
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.table_rules import Key, Merge, prefer_own, union
 from node.hospital.vault.tables import Table
 
 FHIR_USERS_MAX = 4
+_ACCOUNTS_OF_PERSON_MAX = FORMER_DIDS_MAX + 1
 
 
 class LoginAccount(msgspec.Struct, frozen=True, kw_only=True):
@@ -104,7 +107,7 @@ class LoginAccountStore:
             before = self._accounts.get(did)
             known = before or replace(seen, fhir_users=())
             added = [each for each in seen.fhir_users if each not in known.fhir_users]
-            holders = [other for each in added if known.is_new for other in self._holders_of(_stated(known, each))]
+            holders = self._sharing(known, added) if known.is_new else []
             account = replace(
                 known,
                 fhir_users=(*known.fhir_users, *added)[-FHIR_USERS_MAX:],
@@ -112,7 +115,14 @@ class LoginAccountStore:
                 recognised_as=tuple(dict.fromkeys((*known.recognised_as, *holders))),
             )
             self._store(did, before, account)
-        return {*account.recognised_as, *self.mapped_from(account)} - {did}
+        # Since the account was recognised, the value may have turned out to be a placeholder.
+        recognised = {*account.recognised_as}.intersection(self._sharing(account, account.fhir_users))
+        return {*recognised, *self.mapped_from(account)} - {did}
+
+    def _sharing(self, account: LoginAccount, fhir_users: Iterable[str]) -> list[bytes]:
+        """Return the DIDs that have one of these values at the account's issuer, unless it is a placeholder."""
+        holders = (self._holders_of(_stated(account, each)) for each in fhir_users)
+        return [did for dids in holders if len(dids) <= _ACCOUNTS_OF_PERSON_MAX for did in dids]
 
     def mapped_from(self, account: LoginAccount) -> list[bytes]:
         """Return the DIDs that the operator has mapped to an account."""
@@ -136,8 +146,12 @@ class LoginAccountStore:
         new = _clues(after)
         for clue in old - new:
             self._holders.put(clue, [each for each in self._holders_of(clue) if each != did])
+        stated = {_stated(after, each) for each in after.fhir_users}
         for clue in new - old:
-            self._holders.put(clue, union(self._holders_of(clue), [did]))
+            holders = self._holders_of(clue)
+            # A placeholder's row would otherwise grow with the staff.
+            if clue not in stated or len(holders) <= _ACCOUNTS_OF_PERSON_MAX:
+                self._holders.put(clue, union(holders, [did]))
 
     def _holders_of(self, clue: bytes) -> list[bytes]:
         return self._holders.get(clue) or []

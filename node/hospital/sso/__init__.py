@@ -5,7 +5,7 @@ tokens of OAuth clients, and ``openid_client`` signs users in for the pages. ``s
 requests, and ``socket_folder`` checks its folder.
 
 ``users`` holds users' keys, signs with them, and writes the login journals. ``recognition`` links a person's accounts.
-``access``, ``consent`` and ``emergency`` carry out their requests.
+``access``, ``consent`` and ``emergency`` carry out their requests. ``account_schemes`` notices a new provider.
 ``staff_roles`` has the registration desk and the privacy officers. ``confirmations`` tells
 the ledger which records were received.
 

@@ -45,6 +45,7 @@ from node.hospital.member.custodian import NONCE_BYTES, payer_for, wait_for_outc
 from node.hospital.member.threads import in_thread
 from node.hospital.people.staff import StaffListError
 from node.hospital.services import NodeServices, RuntimeServices
+from node.hospital.sso.account_schemes import AccountScheme
 from node.hospital.sso.confirmations import ReadConfirmationBatcher
 from node.hospital.sso.recognition import LoginRecogniser
 from node.hospital.sso.schemas import SOON_S, USUAL_HINT, FailureKind, SsoRequestError
@@ -562,6 +563,21 @@ def alert_on_many_new_users(metrics: Metrics, new_per_day: int, count: int) -> N
     if count > new_per_day:
         metrics.new_people_refused.inc()
         log.warning("%d people have logged in for the first time within 24 hours (new_people_per_day)", count)
+
+
+def alert_on_changed_scheme(keys: StaffKeyStore, scheme: AccountScheme) -> None:
+    """Warn at the start if people have logged in, but nobody under these settings, as after an edit by hand."""
+    count = 0
+    for each in keys.all():
+        if scheme.fits(each.issuer, each.subject):
+            return
+        count += 1
+    if count:
+        log.warning(
+            "issuer or person_claim has changed: the people with an account here (%d) get a new DID at their next "
+            "login, which patients' blocks may miss; see who, before staff log in: caretrace login accounts",
+            count,
+        )
 
 
 def _damaged(error: StaffKeyError) -> SsoRequestError:

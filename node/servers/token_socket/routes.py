@@ -22,6 +22,7 @@ from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.member.transaction_outbox import TransactionOutbox
 from node.hospital.services import NodeServices
 from node.hospital.sso.access import ReadPermitService
+from node.hospital.sso.account_schemes import AccountScheme
 from node.hospital.sso.batch_reads import BatchRecordReader
 from node.hospital.sso.consent import ConsentRequester
 from node.hospital.sso.demographics import find_demographics
@@ -95,6 +96,7 @@ from node.hospital.sso.users import (
     UserEnrolmentService,
     UserTransactionSender,
     UserWithKeys,
+    alert_on_changed_scheme,
     alert_on_many_new_users,
     explain_missing_role,
 )
@@ -510,6 +512,8 @@ def create_token_socket_app(
     folder = PrivateFolder(home.logins_folder)
     on_new = partial(alert_on_many_new_users, metrics, settings.new_people_per_day)
     keys = StaffKeyStore(folder, custodian.encryption_key, custodian.encryption_secrets, on_new)
+    if settings.issuer:
+        alert_on_changed_scheme(keys, AccountScheme.of(settings))
     sender = UserTransactionSender(services, folder.path / "owed", keys)
     journal = LoginJournal(folder.path, services.custodian.encryption_key)
     emergencies = BreakGlassService(services, sender, journal)

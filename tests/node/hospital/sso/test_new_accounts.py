@@ -8,7 +8,7 @@ from caretrace.protocol.consent import Exclude, Provision
 from caretrace.protocol.members import Propose, Upgrade, VoteOn
 from caretrace.protocol.people import FORMER_DIDS_MAX
 from caretrace.protocol.transaction import derived_id
-from node.hospital.people.login_accounts import ExpectedAccount
+from node.hospital.people.login_accounts import ExpectedAccount, LoginAccount
 from node.hospital.people.staff_links import StaffLinkError
 from node.hospital.sso import recognition
 from node.hospital.sso.schemas import EMERGENCIES, ENROLMENT
@@ -21,6 +21,7 @@ from tests.support.fixtures.token_socket_fixtures import OF_SOUTH, PAT, PIA, Hos
 from tests.support.governance_ledger import organisation
 
 DUPLICATES = "/v1/staff/duplicates"
+PLACEHOLDER = "Practitioner/unknown"
 
 
 @pytest.fixture
@@ -244,6 +245,49 @@ async def test_a_placeholder_that_everybody_has_as_fhir_user_locks_nobody_out_of
         dids = [await ward.did_of(client, sub=f"clerk-{number}") for number in range(FORMER_DIDS_MAX + 1)]
 
     assert load_former_dids(ward.chain.kept.state, dids[-1]) == ()
+
+
+def test_a_placeholder_links_nobody_and_its_rows_do_not_grow_with_the_staff(south):
+    accounts = south.login_accounts
+
+    def log_in(number):
+        account = LoginAccount(issuer="https://id.example", subject=str(number), fhir_users=(PLACEHOLDER,), is_new=True)
+        return accounts.remember(bytes([number]) * 32, account)
+
+    for number in range(3 * FORMER_DIDS_MAX):
+        log_in(number)
+
+    # The second account was recognised before the value turned out to be a placeholder, perhaps before the vote.
+    assert log_in(1) == log_in(3 * FORMER_DIDS_MAX) == set()
+    assert max(len(each.recognised_as) for each in accounts.all().values()) <= FORMER_DIDS_MAX + 1
+
+
+@pytest.mark.parametrize("protocol_version", [7])
+@pytest.mark.parametrize(
+    ("before", "after", "warns"),
+    [
+        ({}, {}, False),
+        ({"person_claim": "oid"}, {"person_claim": "oid"}, False),
+        ({}, {"person_claim": "oid"}, True),
+        ({"person_claim": "oid"}, {}, True),
+    ],
+)
+async def test_a_node_that_starts_with_another_person_claim_says_so(ward, caplog, before, after, warns):
+    async with ward.client(**before) as client:
+        await ward.did_of(client, oid="7f3a")
+    assert "caretrace login accounts" not in caplog.text
+
+    async with ward.client(**after):
+        assert ("caretrace login accounts" in caplog.text) == warns
+
+
+async def test_a_node_that_starts_with_another_issuer_says_so_and_lets_people_log_in(ward, caplog):
+    async with ward.client() as client:
+        first = await ward.did_of(client)
+    with OpenIdProvider() as ward.provider:
+        async with ward.client() as client:
+            assert "issuer or person_claim has changed" in caplog.text
+            assert await ward.did_of(client) != first
 
 
 async def test_the_privacy_officer_links_a_pair_with_one_request_and_a_physician_may_not(ward):
