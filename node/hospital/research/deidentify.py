@@ -1,7 +1,18 @@
 """Builds a record's de-identified extract for a study: a new resource with only the elements on an allow list.
 
-No text of the source is copied. Each value is a code of a known system, a word from a closed list, a unit, a rounded
-number or a date. This module does no I/O, so wallets use it too.
+No filter finds every name in a text. So no text of the source is copied: each value is a code of a known system, a word
+from a closed list, a unit, a rounded number or a date (docs/spec/studies.md). In names, a ``view`` is an extract. This
+module does no I/O, so wallets use it too.
+
+* The patient's ``secret`` for the study gives the pseudonym, the ids, and a *shift* of 1 to 365 days. All shifted dates
+  of a patient move back equally, so intervals stay true. The study's plan may ask for years or exact dates instead.
+* Numbers and dates can identify too. Numbers keep four digits, and ages above 89 and dates that tell one do not pass.
+* Leaving something out must not change the meaning. So a record has no extract if its status is unknown, and a dosage,
+  a ratio or a range passes only with all its numbers.
+* What a study might miss is counted in ``left_out``, by reason, so that it does not look like an absent finding.
+
+Example: a glucose result of 10 March has a LOINC code, the value 5.43219 mmol/L, and a note with a phone number. With a
+shift of 9 days, its extract has the code, 5.432 mmol/L and 1 March, and no note.
 """
 
 import re

@@ -1,8 +1,22 @@
 """Gets permits and data keys for people who are logged in: by a disclosure, or by requests and confirmations.
 
-A permit serves only the login that the ledger names for it. Attack: somebody with a stolen token reads under the
-owner's permit, and the patient's trail shows only the owner's login. So each token gets its own permit, unless it
-only renews a login and a new permit would cost one of a consent's limited reads.
+The node holds these people's keys, so it takes a reader's steps for them (``contracts.access``). It requests a
+*permit*, fetches the record's wrapped key from a holder, unwraps it, and confirms the read. A *disclosure* does the
+request and the serving in one transaction. A ``case`` is a break-glass access.
+
+* The node first predicts the ledger's decisions. If no consent permits a record but an open break-glass access does, it
+  cites that. Records that will be refused are requested last and apart, so that the patient's trail shows the attempt,
+  and permitted reads do not fail with them.
+* Clients repeat slow requests, and a new permit may cost one of a consent's limited uses. So a repeated request waits
+  for the pending one, and reuses a permit while that is valid. The node remembers this only in memory.
+* A permit serves only the login that the ledger names for it. Attack: somebody with a stolen token reads under the
+  owner's permit, and the patient's trail shows only the owner's login. So each token gets its own permit.
+* Two exceptions keep a renewed token from costing a physician a read. It *inherits* the permit of its *session* (the
+  same client and time of login) if the consent limits its uses. And a token *takes over* the person's unserved permit
+  if the ledger gives no new one.
+
+Example: a consent permits one read, and Ben opens the record. A minute later his EHR renews the token, and fetches the
+record again. The new token inherits the permit. With an unlimited consent, it would get a permit of its own.
 """
 
 import logging

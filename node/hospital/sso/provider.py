@@ -1,4 +1,17 @@
-"""Fetches and caches the OpenID provider's discovery document, its keys, and users' roles."""
+"""Fetches and caches the OpenID provider's discovery document, its keys, and users' roles.
+
+The *discovery document* has the provider's addresses, among them that of its signing keys. Its *userinfo* describes the
+person of a login. The node asks for that only if an ID token cannot prove the person or their roles (``tokens``).
+
+Staff must be able to work while the provider changes its keys or is down. So ``ProviderMetadataCache``:
+
+* fetches the keys again after an hour, but uses the last ones for a day while the provider does not answer;
+* also fetches them if a token's key is unknown or its signature is wrong, because the provider may have a new key;
+* tries that at most every 30 seconds, so that forged tokens cannot make the node overload the provider.
+
+Example: the provider changes its key ten seconds after a fetch. A token with the new key is refused, and the error says
+to retry in 20 seconds. That retry fetches the new key, and succeeds.
+"""
 
 import re
 import ssl

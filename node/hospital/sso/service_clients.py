@@ -1,7 +1,16 @@
 """Issues tokens to the hospital's service clients (``gateway.programs``), and tells them from users' tokens.
 
-A service client authenticates with its own key (SMART Backend Services). Its tokens are random, and only this node
-knows them. After a restart, clients must request new ones.
+A *service client* is a program that acts without a person, such as a laboratory's interface. It follows SMART Backend
+Services: it signs an *assertion*, a short-lived JWT, with its own key, and gets a token for five minutes.
+
+* Tokens are random, and only this node's memory has them. After a restart, clients must request new ones.
+* Each assertion counts once, so that nobody can replay one. The node forgets the used ones when it stops, so it refuses
+  an assertion that may be older than its start.
+* A token has those of the requested *scopes* that the client's settings cover. A named scope must be listed itself,
+  because it permits more than any wildcard.
+
+Example: a client may have ``system/*.c``, and requests ``system/Observation.c system/Patient.r``. Its token has only
+the first scope. With only the second in its request, it would get ``invalid_scope``.
 """
 
 import secrets

@@ -1,6 +1,21 @@
 """Checks the tokens that the hospital's OpenID provider gives to people.
 
-Keys, rules and time are parameters, so that each rule can be tested without a provider.
+Keys, rules and time are parameters, so that each rule can be tested without a provider. ``check_token`` checks issuer,
+signature, kind, audience, lifetime and person, in this order. A token's *claims* are the fields that the provider
+signs.
+
+* An *access token* is for the gateway, and has the scopes that an application may use. An *ID token* only says who has
+  logged in, and every application of that person has one. So it counts only for the client of the *pages* for staff,
+  and never as an access token. Many providers do not mark the kind, so the claims must tell.
+* Only algorithms with public keys count. The exception is an ID token that is signed with the secret of the pages'
+  client. The gateway knows that secret too, and could invent a person. So person and roles then come only from
+  *userinfo*: the provider's own response about the login.
+* Nothing here can learn that a token was revoked, so its lifetime is limited.
+* The settings map the provider's roles and groups to a role on the ledger. The first of the settings that fits counts.
+  A token without one is still valid, and callers decide what it may do.
+
+Example: the settings map ``doctors`` to ``physician``. A valid token with the roles ``staff`` and ``doctors`` gives a
+login with the role ``physician``. It states no purpose of use, so its purpose is ``TREAT``.
 """
 
 import re

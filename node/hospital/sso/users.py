@@ -1,7 +1,20 @@
 """Acts on the ledger for SSO users: enrols them, holds their keys, and signs their transactions.
 
-It also writes the journals of logins and of transactions signed for a staff role.
-``node.hospital.access_log.login_journal`` reads them.
+The ledger knows only keys, and these people have only a *login* at the hospital's OpenID provider. So the node creates
+keys at their first login, and *enrols* them as practitioners whose key the hospital keeps. The provider's issuer and
+subject identify the person. ``sealing`` is their encryption key, and a *seed* is a secret signing key.
+
+* An enrolment lasts 30 days, so it ends by itself when somebody no longer logs in. A login renews it if fewer than
+  seven days are left, or if the role has changed. It never undoes a revocation.
+* The node could sign as any of these people. So their requests name a login by a digest, and the *journal* has the
+  proof behind it. The proof is on the disk first, because the hospital must be able to say who has logged in.
+* Without a quorum, a read or a break-glass access is not signed. It could take effect after its caller saw it fail.
+
+A second journal has who had a transaction signed in a staff role. ``node.hospital.access_log.login_journal`` reads
+both.
+
+Example: Ben's EHR sends thirty requests at his first login. One creates his keys and enrols him, and the others wait
+for it. A login 24 days later renews the enrolment, under the same DID.
 """
 
 import errno

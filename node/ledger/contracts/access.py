@@ -1,7 +1,23 @@
-"""The rules for reading records: the request, the serving by the custodian, and the reader's confirmation.
+"""The rules for reading records: the request, the serving by a holder, and the reader's confirmation.
 
-``access_decisions`` finds the consents that apply, and checks whether a permit is still valid. The last two sections
-count refused reads, and record in the audit trail who has listed a patient's records.
+A read takes three transactions, so that the patient's trail has it before any key leaves a hospital
+(docs/spec/contracts/access.md). In names, an ``access`` is a permit, and a ``case`` is a break-glass access.
+
+1. The reader *requests* a record, and gets a short-lived *permit*. The patient and their delegates need no consent.
+   Others need a consent, a declared treatment, a break-glass access, a study or a legal claim. ``access_decisions``
+   finds the consents. A use of a limited consent is counted now.
+2. A holder of the record *serves* the permit, and may then release the key. The ledger decides again, so a revocation
+   in between still stops the read. From here on the record counts as read.
+3. The reader confirms that it was *received*.
+
+``disclosure`` does the first two steps in one transaction, and has no confirmation.
+
+A refused read is in the patient's trail too, but ``consent.denied`` never says which provision has decided. The
+arguments of ``@rule`` tell a block's quotas whose consents a transaction will read, and about which patient it asks.
+The last two sections have the counts of refused reads, and record who has listed a patient's records.
+
+Example: a consent has two uses left, and Ben requests three records in one transaction. He gets two permits and one
+refusal. Then the patient revokes the consent. The custodian's serving of both permits is refused, and no key leaves.
 """
 
 from collections.abc import Callable, Sequence

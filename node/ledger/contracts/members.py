@@ -1,4 +1,23 @@
-"""The rules about members: proposals and votes, keys and officers, succession, evidence, and reopenings."""
+"""The rules about members: proposals and votes, keys and officers, succession, evidence, and reopenings.
+
+A member is an organisation, known by a name that is never given again. A *validator* votes on blocks and proposals, an
+*observer* only follows, and a removed member has no role. A *seat* is a place among the validators. Its *officers* are
+the people whose keys sign its proposals and votes; they are not the privacy officers. A *successor* takes over a member
+after a merger. docs/spec/contracts/members.md lists every check.
+
+* A quorum of the current validators decides each change. Proposals and votes *settle* the open proposals: they carry
+  out the accepted ones, and end those that are rejected, expired, or *overtaken*, which means no longer possible.
+* From protocol version 3 on, a vote only offers a seat, and the member's node must take it. Otherwise a node that is
+  switched off could raise the quorum until the network stops.
+* A member replaces its own keys and officers without a vote, but as a rule only once a day. If it has lost its
+  officers' keys, the others appoint new ones. The old ones can object for seven days, unless the vote says ``at_once``.
+* A key that could sign is *retired*, not deleted. So nobody can register it again, and the ledger still knows whose it
+  was.
+* Evidence of two contradicting votes has no effect by itself. The members decide by vote.
+
+Example: four validators have a quorum of three. North proposes to admit a clinic, which counts as its approval. South
+approves, and then east. East's transaction also admits the clinic, as an observer.
+"""
 
 from collections.abc import Iterable, Iterator
 from typing import get_args
@@ -108,8 +127,8 @@ from node.ledger.contracts.treatment import (
 
 # --- Proposals and votes ----------------------------------------------------------------------------------------------
 # A quorum of the current validators decides. The transaction that completes the quorum also carries the proposal out.
-# This can be a vote, or a change that leaves fewer validators. So after each transaction, all open proposals are
-# checked again.
+# This can be a vote, or a change that leaves fewer validators. So each proposal and each vote checks all open
+# proposals again.
 
 
 PROPOSAL_MS = 14 * 24 * 3600 * 1000

@@ -13,7 +13,8 @@ knows packs only by number, and their holders only by key (docs/spec/contracts/p
 | goods | what a transaction moves: *parts*, which are runs out of open holdings, and whole closed containers |
 | ended | decommissioned or destroyed |
 
-* A unit is in at most one holding, and only its holder takes it out. That is why it cannot be sold twice.
+* A unit is in at most one holding, and only its holder, or the receiver of a shipment, takes it out. That is why it
+  cannot be sold twice.
 * Holders' keys sign first, and a member's service key signs last, to pay. That member need not own the goods.
 * Recalls and quarantines are marks on the lot or the series. So they work without knowing where the units are.
 * A recall never ends, and its level 1 is the gravest. A quarantine ends if the maker or a regulator clears it.

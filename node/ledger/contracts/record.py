@@ -1,6 +1,24 @@
 """The rules about records: registration, corrections, copies, releases and erasure.
 
-``record_state`` has what other rules look up about a record.
+The ledger never has a record's content. It has a description, with which consents are decided: the *kinds* (categories,
+labels and years), with labels only as keyed *tags*. It also has a *commitment* to the content, and a *pointer* to its
+ciphertext. docs/spec/contracts/records.md lists every check, and ``record_state`` has what other rules look up.
+
+The *sponsor* is the patient's own hospital, and a record's *custodian* is the member that has registered it. Its
+*holders* are the custodian and each member with a copy. A *release* says that a clinician has explained a record to its
+patient.
+
+* The sponsor may add to a chart. Another member needs the patient's consent for the action ``correct``, and for
+  ``share`` to get a copy.
+* A correction (``amend``) is a new record, and the old one stays. Only the newest of these *versions* can be corrected,
+  because of two corrections of one version, one would hide the other.
+* A member is listed as a holder before it gets a copy. So an erasure reaches everybody who may have a key.
+* The ledger cannot delete. To *erase* a record, each holder destroys its data key and says so, or names the law by
+  which it must retain the record. The request is final. Afterwards only the patient and their delegates may read a
+  retained record, and a holder's own staff for a legal claim.
+
+Example: north registers a report, and south gets a copy. The patient asks for its erasure. South confirms that its key
+is destroyed. North declares that it must retain the report for ten years, and confirms the destruction after that.
 """
 
 import msgspec

@@ -1,4 +1,13 @@
-"""Shows members, also removed ones, their proposals and votes, and the evidence against them."""
+"""Shows members, also removed ones, their proposals and votes, and the evidence against them.
+
+``contracts.members`` explains the terms. A proposal is not always shown as it is stored:
+
+* Its approvals and its quorum are those of the current validators, also if it has ended long ago.
+* It is ``expired`` as soon as its time is over, although the state learns that only with a later proposal or vote.
+* A protocol upgrade is stored as a change of a company prefix, and is shown as ``upgrade``. If it was accepted only at
+  or after its time, it is ``too late``.
+* A withdrawn proposal has the status ``rejected``, with ``withdrawn`` beside it.
+"""
 
 from msgspec import UNSET
 

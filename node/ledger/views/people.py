@@ -1,6 +1,17 @@
 """Shows patients and practitioners: their enrolment, delegates and key recoveries, and changes of their hospital.
 
-It also lists the patients of a practitioner or a delegate. ``LedgerIndex`` finds them.
+It also shows the patients of a practitioner or a delegate, whom ``LedgerIndex`` finds. ``contracts.people`` explains
+the terms. The state keeps what has expired or moved, so each view works out what is valid at the given time.
+
+* A *succession* is a merger of hospitals. A person's entry keeps the old name as ``member``, and ``present_member`` is
+  its last successor. A patient also sees proposed mergers, and whether she has an exclusion for the successor.
+* A *move* is a practitioner's change of hospital. It suspends the patient's grants to them by name, and her delegation,
+  until she agrees.
+* Each member has a *chain* of its practitioners, in which each entry names the previous one. A practitioner stays in
+  their first chain for good, and is an *arrival* at later hospitals. So a list joins both, and leaves out who has left.
+
+Example: north enrols Ben, and later south does. He is still in north's chain, but only south's list shows him. Pia had
+granted him access by name, so ``list_moved_practitioners`` shows him to her with that consent.
 """
 
 import sys

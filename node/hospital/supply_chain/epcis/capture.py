@@ -6,8 +6,8 @@ is not stored. A captured one may have ``observed``, which says what the ledger 
 
 * The ledger cannot undo anything, so a document is never rolled back. GS1's behaviour ``rollback`` captures nothing if
   an event is invalid, and otherwise stops after the first refusal. ``proceed`` captures all other events.
-* An event's hash identifies it, so capturing it twice executes it once. Only an observation without transactions is
-  tried again, because the ledger may prove it by now.
+* An event's hash identifies it, so capturing it twice executes it once. Of the stored events, only an observation
+  without transactions is tried again, because the ledger may prove it by now.
 * Each event waits for the commit of its transactions. To save time, neighbouring events of one kind without common
   goods run together as a *group*.
 * Events are stored in batches, but at once if they have moved a quantity. The ledger shows whether a serial number has
