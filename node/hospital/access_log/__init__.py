@@ -14,6 +14,8 @@ access event.
 | ``patients`` | keeps the patients' ids and secrets in the custody store |
 | ``store`` | keeps the entries and the officer's tables in SQLite |
 | ``deliveries`` | tracks the imported files and the days that they cover, and marks entries as mistaken |
+| ``source_checks`` | checks that the sources still deliver, and that their events are accepted |
+| ``restore_time`` | records when the log last came from a backup |
 | ``expiry`` | deletes old months |
 | ``checkpoints`` | builds checkpoints and proofs, and puts the checkpoints on the ledger |
 | ``daily_tree`` | sorts and hashes the leaves of the tree over all patients |

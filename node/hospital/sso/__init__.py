@@ -11,4 +11,6 @@ the ledger which records were received.
 
 ``batch_reads`` reads records in one step. ``search_candidates`` lists what a search must decrypt in one chart, and
 ``person_search`` in all charts of a person. ``lapsed_visits`` explains a refusal after a discharge.
+``disclosures`` is the reader's side of a disclosure, ``demographics`` tells a clinician who a patient is, and
+``read_alarm`` reports somebody who reads too many charts.
 """

@@ -6,8 +6,8 @@ Services: it signs an *assertion*, a short-lived JWT, with its own key, and gets
 * Tokens are random, and only this node's memory has them. After a restart, clients must request new ones.
 * Each assertion counts once, so that nobody can replay one. The node forgets the used ones when it stops, so it refuses
   an assertion that may be older than its start.
-* A token has those of the requested *scopes* that the client's settings cover. A named scope must be listed itself,
-  because it permits more than any wildcard.
+* A token has those of the requested *scopes* that the client's settings cover. One of the ``NAMED_SCOPES``, such as for
+  declaring treatments, must be listed itself. Otherwise a laboratory that may store records could open other charts.
 
 Example: a client may have ``system/*.c``, and requests ``system/Observation.c system/Patient.r``. Its token has only
 the first scope. With only the second in its request, it would get ``invalid_scope``.
