@@ -1,1 +1,12 @@
-"""Keeps the records that are derived from C-CDA and HL7 v2 in step with their originals (docs/spec/conversion.md)."""
+"""Keeps the records that are derived from C-CDA and HL7 v2 in step with their originals (docs/spec/conversion.md).
+
+Begin with ``converter``. It carries out the ``plan`` that ``planner`` makes for one original, with the help of
+``cache``.
+
+* Content: ``list_status``, ``order_status`` and ``restatements`` add what other originals say of a fact.
+* Labels: ``fact_labels`` has those of a fact's context, and ``later_labels`` those that it got afterwards.
+  ``label_origins`` tells which are only guessed, and ``allergy_labels`` which an allergy no longer needs.
+* ``pending_allergies`` finds the allergies that a guessed label hides until their conversion.
+* ``retractor`` applies what a message takes back although it must not be stored.
+* ``lost_marks`` serves a fact again if a restore has lost only a list's mark.
+"""
