@@ -147,6 +147,7 @@ _ACTION_WORDS = {
     "review": "review emergency",
     "revoke": "revoke consent",
     "serve": "serve record",
+    "set former dids": "change the links of",
 }
 """For actions whose names do not say what they are about."""
 OF_PATIENT = ("TIME", "ACTOR", "MEMBER", "ACTION", "RECORD", "CATEGORY", "PURPOSE", "CONSENT", "OUTCOME", "TX")
@@ -244,8 +245,8 @@ def _brief_rows(
 
 
 def _object_of(wallet: Wallet, entry: AnnotatedTrailEntry) -> str:
-    """Name whom a member has enrolled or revoked, or the proposal that it has made or voted on."""
-    if entry.practitioner and entry.action in ("enrol-practitioner", "revoke-practitioner"):
+    """Name whom a member has enrolled, revoked or linked, or the proposal that it has made or voted on."""
+    if entry.practitioner and entry.action in ("enrol-practitioner", "revoke-practitioner", "set-former-dids"):
         return wallet.shown(entry.practitioner)
     return short_id(entry.proposal)
 

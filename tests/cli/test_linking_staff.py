@@ -242,3 +242,15 @@ def test_setup_asks_in_a_terminal_before_it_changes_the_issuer_of_unmapped_accou
     outlooks(logins, "map", "--same", "account", "--issuer", NEW)
     steps._confirm_new_accounts(setup, old, new)
     assert capsys.readouterr().err == ""
+
+
+def test_a_practitioners_trail_shows_a_link_as_neither_an_enrolment_nor_a_revocation(staff):
+    staff.run("practitioner", "revoke", "eric")
+    staff.enrol("eric-2", "--same-as", "eric")
+
+    def actions(who):
+        entries = staff.network.ask("audit", "practitioner", who, "--node", "south")["entries"]
+        return [each["action"] for each in entries]
+
+    assert actions("eric") == ["enrol-practitioner", "revoke-practitioner", "set-former-dids"]
+    assert actions("eric-2") == ["enrol-practitioner", "set-former-dids"]

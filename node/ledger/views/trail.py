@@ -39,6 +39,7 @@ from caretrace.protocol.people import (
     PractitionerRevoked,
     RecoveryConfirmed,
     RecoveryStarted,
+    SetFormerDids,
 )
 from caretrace.protocol.record import (
     CopyTakenBack,
@@ -336,6 +337,11 @@ def _show_entry(
 def _done(ledger: LedgerReader, event: Event, height: int, index: int) -> _Act:
     named = [who for field in event.actors if (who := getattr(event, field)) is not None]
     actor = named[0]
+    if isinstance(event, PractitionerEnrolled | PractitionerRevoked):
+        # A link has no event of its own, because older programs could not read it. It repeats the status.
+        transaction = _transaction(ledger, height, index)
+        if isinstance(transaction.arguments, SetFormerDids):
+            return _Act(event.member, event.member, transaction.method.action)
     if isinstance(actor, str):
         return _Act(actor, actor, event.action)
     member = getattr(event, "member", None)
