@@ -523,7 +523,12 @@ async def test_a_chart_that_closes_during_a_read_stops_that_read(north, south, c
 
 @in_region
 async def test_each_route_and_peer_request_is_in_the_table_or_has_a_reason_not_to_be(north):
-    about_patients = (DisclosureLevel.IDENTITY, DisclosureLevel.RECORDS, DisclosureLevel.CONTENT)
+    about_patients = (
+        DisclosureLevel.IDENTITY,
+        DisclosureLevel.RECORDS,
+        DisclosureLevel.CONTENT,
+        DisclosureLevel.CORRECTIONS,
+    )
     routes = (*declared_routes(), *OWN_ROUTES, *declare_fhir_routes(Mock(), Mock()))
     for_clinicians = [each for each in routes if each.people or each.staff or each.tokens or each.anybody]
     ways = {each.name for each in for_clinicians if each.reveals in about_patients} | {*north.node.peer_handlers()}
