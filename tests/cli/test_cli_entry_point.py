@@ -25,6 +25,15 @@ def test_help_lists_every_command_and_none_that_is_missing(tmp_path: Path) -> No
     assert listed == list(COMMANDS)
 
 
+def test_the_help_of_product_leaves_out_its_rare_commands_which_still_have_their_own(tmp_path: Path) -> None:
+    listed = re.findall(r"^  ([a-z-]+) ", shell("product", "--help", folder=tmp_path).stdout, flags=re.MULTILINE)
+
+    assert {"implant", "correct-implant", "recall"} <= {*listed}
+    for rare in ("derive", "follow", "statement"):
+        assert rare not in listed
+        assert f"product {rare}" in shell("product", rare, "--help", folder=tmp_path).stdout
+
+
 def test_help_loads_no_command() -> None:
     command = [sys.executable, "-v", "-m", "cli.main", "--help"]
 
