@@ -591,7 +591,7 @@ class ImplantEntry(Struct, kw_only=True):
 class ImplantEntries(Struct, kw_only=True):
     """The entries of a ``patient`` that the caller may see, the newest first. There may be others.
 
-    Unless she ``is_named``, a recall only counts her implants. A device's ``patient`` may be not known yet.
+    Unless she ``is_named``, a recall only counts her implants, and new ones are stored without a ``patient``.
     """
 
     patient: Did | None

@@ -51,7 +51,10 @@ class ImplantsQuestion(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ImplantEntriesQuestion(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The entries of a ``patient``, or else of the device with a ``gtin`` and a ``serial`` number."""
+    """The entries of a ``patient``, or else of the device with a ``gtin`` and a ``serial`` number.
+
+    With none of them, these are the caller's recent entries without a patient.
+    """
 
     patient: str | None = None
     gtin: str | None = None

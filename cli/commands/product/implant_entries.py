@@ -4,11 +4,17 @@ from datetime import datetime
 
 import click
 
-from caretrace.answers.product import ImplantEntries, ImplantEntry
+from caretrace.answers.product import ImplantEntry, PatientImplants
 from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.lookup import call_operation, find_did
 from caretrace.client.session import Session
-from caretrace.operations.product import CORRECT_IMPLANT, IMPLANT_ENTRIES, ImplantChange, ImplantEntriesQuestion
+from caretrace.operations.product import (
+    CORRECT_IMPLANT,
+    IMPLANT_ENTRIES,
+    PATIENT_IMPLANTS,
+    ImplantChange,
+    ImplantEntriesQuestion,
+)
 from cli.command import CliCommand, CommandResult
 from cli.commands.product.patients import fetch_patient_labels
 from cli.layout import format_table
@@ -17,6 +23,10 @@ from cli.prompts import confirm, should_confirm
 
 _STATUSES = {"wrong-patient": "wrong patient", "not-used": "not used", "returned": "returned or removed"}
 _ID_CHARS = 8
+_UNNAMED = (
+    "it is recorded without the patient, so a recall will only count it: she has refused to be named, or has no key "
+    "while implants_without_key is off"
+)
 
 
 def list_entries(session: Session, patient: str) -> CommandResult:
@@ -37,6 +47,15 @@ def list_entries(session: Session, patient: str) -> CommandResult:
     ]
     columns = ["ENTRY", "DEVICE", "STATUS", "RECALLED", "CHANGED", "BY"]
     return CommandResult(fields, format_table(columns, rows, "no entry is listed"))
+
+
+def note_if_unnamed(session: Session, patient: str) -> str:
+    """Return the note for an implant that was just recorded for a patient, if its entry does not name her."""
+    try:
+        is_named = session.node.get(PATIENT_IMPLANTS.path(), PatientImplants, patient=patient).may_record
+    except CareTraceError:
+        return ""  # The implant is recorded, and an error now would have it recorded twice.
+    return "" if is_named else _UNNAMED
 
 
 def _describe(entry: ImplantEntry) -> str:
@@ -82,9 +101,11 @@ def correct_implant(
         raise usage_error("name one correction", hint)
     patient = find_did(session, who)
     listed, _ = call_operation(session, IMPLANT_ENTRIES, ImplantEntriesQuestion(patient=patient))
-    entry = _find_entry(listed, device, is_corrected=undo)
+    # The newer entries of a patient who may not be named are not in her list.
+    unnamed = [] if listed.is_named else call_operation(session, IMPLANT_ENTRIES, ImplantEntriesQuestion())[0].entries
+    entry = _find_entry([*listed.entries, *unnamed], device, is_corrected=undo)
     change = ImplantChange(
-        patient=patient,
+        patient=None if entry in unnamed else patient,
         entry=entry.entry,
         action="undo" if undo else "removed" if removed else "not-used" if not_used else "wrong-patient",
         to=None if move_to is None else find_did(session, move_to),
@@ -97,14 +118,16 @@ def correct_implant(
     changed, fields = call_operation(session, CORRECT_IMPLANT, change)
     is_out = any(each.entry == entry.entry and each.is_out_of_stock for each in changed.entries)
     note = "it is too late to count it as stock again: take it back with caretrace product return" if is_out else ""
+    if change.to:
+        note = note_if_unnamed(session, change.to)
     return CommandResult(fields, done, note).with_sentence(done, f"entry {entry.entry[:_ID_CHARS]}", body="")
 
 
-def _find_entry(listed: ImplantEntries, device: str, *, is_corrected: bool) -> ImplantEntry:
+def _find_entry(entries: list[ImplantEntry], device: str, *, is_corrected: bool) -> ImplantEntry:
     """Return the newest entry that fits. Entries of one product and lot without serial numbers are alike."""
     fitting = [
         each
-        for each in listed.entries
+        for each in entries
         if (each.corrected is not None if is_corrected else each.status == "implanted")
         and (device == (each.serial or each.lot) or (len(device) >= _ID_CHARS and each.entry.startswith(device)))
     ]

@@ -19,7 +19,7 @@ from caretrace.operations import product as operations
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.product import Ending, Finding, Reason
 from cli.command import CliCommand, CommandResult, render_result
-from cli.commands.product.implant_entries import list_entries
+from cli.commands.product.implant_entries import list_entries, note_if_unnamed
 from cli.commands.product.packs import (
     PackIdentifier,
     build_pack_selection,
@@ -541,8 +541,8 @@ def record_implant(session: Session, pack: PackIdentifier, who: str, **options: 
         raise usage_error("--serial-unknown conflicts with the given serial number", "leave --serial-unknown out")
     patient = find_did(session, who)
     recorded = _give_to_patient(session, "implant", pack, patient, options)
-    if not _is_named(session, patient):
-        recorded = replace(recorded, note="\n".join(filter(None, (recorded.note, _UNNAMED))))
+    if unnamed := note_if_unnamed(session, patient):
+        recorded = replace(recorded, note="\n".join(filter(None, (recorded.note, unnamed))))
     if not (options["unverified"] or options["past"] or options["instead_of"]):
         return recorded
     found, _ = call_operation(session, operations.IMPLANTS, operations.ImplantsQuestion(patient=patient, recalled=True))
@@ -553,19 +553,6 @@ def record_implant(session: Session, pack: PackIdentifier, who: str, **options: 
         fields=recorded.fields | {"has_recalled_implant": bool(lots)},
         note="\n".join(filter(None, (recorded.note, note))),
     )
-
-
-_UNNAMED = (
-    "a recall will count this implant, but not name the patient: she has refused that, or has no key while "
-    "implants_without_key is off"
-)
-
-
-def _is_named(session: Session, patient: str) -> bool:
-    try:
-        return session.node.get(operations.PATIENT_IMPLANTS.path(), answers.PatientImplants, patient=patient).may_record
-    except CareTraceError:
-        return True  # The implant is recorded, and an error now would have it recorded twice.
 
 
 @click.command("implants", cls=CliCommand, example="caretrace product implants --recalled --node hospital")

@@ -73,8 +73,10 @@ class ImplantCorrectionService:
         self._commit_waiter = commit_waiter
 
     def move(self, item: GivenItem, patient: bytes, by: bytes) -> None:
-        """Give a device to the right patient, whose DID is empty if she is not known yet. This blocks."""
-        if item.patient in (self._recipients.charts_of(patient) if patient else [b""]):
+        """Give a device to the right patient, whose DID is empty if she is unknown or unnamed. This blocks."""
+        if not (patient or item.patient):
+            raise SupplyChainError("request.invalid", "it is recorded without a name already", "to")
+        if patient and item.patient in self._recipients.charts_of(patient):
             raise SupplyChainError("request.invalid", "it is recorded for this patient already", "to")
         with self._recipients.store.changing:
             self._require_implanted(item)
@@ -124,7 +126,7 @@ class ImplantCorrectionService:
         """Give a device back to the patient of a corrected entry, and take it out of the stock again."""
         restored = await in_thread(self._restore, item)
         is_in_stock = restored.series and not restored.commitment and self._stock.find(restored.unit)
-        if is_in_stock and restored.patient and self._handovers.is_connected():
+        if is_in_stock and self._handovers.is_connected():
             try:
                 await self._dispensing.report(restored, self._commit_waiter)
             except SupplyChainError as error:

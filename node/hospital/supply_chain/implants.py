@@ -7,8 +7,10 @@ It *names* the patient of such an entry, in recalls, notices and charts, unless 
 * She once permitted it, and has revoked that. A consent that has only run out is no refusal.
 * She has no key, and so cannot refuse, and the setting ``implants_without_key`` is off.
 
-The device is then *unnamed*: a recall counts it. This is decided at each request, so a change of mind applies to all
-her devices at once. Another hospital's implant, which this one *follows*, is named only while a consent permits it.
+The device is then *unnamed*: a recall counts it. A new entry is stored without a patient, because the hospital has no
+ground to keep that link. An earlier entry keeps its patient, and names her again if she changes her mind.
+
+Another hospital's implant, which this one *follows*, is named only while a consent permits it.
 """
 
 import logging
@@ -115,6 +117,10 @@ class ImplantRegistry:
         if decision.reason == "narrowed" or is_unclaimed_patient(state, patient):
             return False
         return not _has_revoked(state, patient, member_and_predecessors(self._context.member, state))
+
+    def patient_to_store(self, patient: bytes) -> bytes:
+        """Return the DID for a new entry about a patient's implant. It is empty if she may not be named."""
+        return patient if patient and self.may_name(patient) else b""
 
     def name_patient(self, item: GivenItem) -> str | None:
         """Return the current DID of an item's patient; None if that is unknown, or this member may not name her."""

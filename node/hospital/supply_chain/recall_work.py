@@ -133,7 +133,7 @@ class RecallTaskList:
         if finished and finished[0] == inputs:
             return finished[1]
         work = self._work(recall, held, self._inventory.concerned(held, stored, recall))
-        # A patient with an implant is named only during a consent, which may begin or end at any time.
+        # A patient with an implant may refuse or permit to be named at any time.
         if all(task.done for task in work.notice.tasks) and not any(each.is_implant for each in stored):
             self._finished[recall.gtin, recall.lot] = inputs, work
         return work

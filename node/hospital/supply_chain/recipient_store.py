@@ -32,7 +32,7 @@ WARD_LISTS_CACHED_MAX = 10_000
 ID_BYTES = 16
 _ROW_KEY_BYTES = 20
 _NO_PATIENT = bytes(32)
-"""Indexes the implants whose patient is not known yet."""
+"""Indexes the implants whose patient is not known yet, or may not be named."""
 
 CorrectionKind = Literal["wrong-patient", "not-used", "removed"]
 

@@ -15,12 +15,14 @@ from node.hospital.supply_chain.implant_readers import hides_devices
 from node.hospital.supply_chain.labels import PackLabel
 from node.hospital.supply_chain.recipient_store import GivenItem
 from node.hospital.supply_chain.stock import SupplyChainError
+from node.ledger.contracts.product import UNDO_DAYS
 from node.servers.api import authorization
 from node.servers.api.responses import ProblemError, decode_json
 from node.servers.api.routes import JSON, OWN_DATA, DisclosureLevel, route
 from node.servers.api.scanning import InQuery, read_patient_code, translate_supply_chain_errors
 
 _STAFF = authorization.allow_own_nurses_and_pharmacists
+_RECENT_MS = UNDO_DAYS * 86_400_000
 
 
 async def log_correction(services: NodeServices, by: bytes, *patients: bytes) -> None:
@@ -35,11 +37,47 @@ async def log_correction(services: NodeServices, by: bytes, *patients: bytes) ->
     await in_thread(lambda: services.access_log.ingest(accesses, now_ms, is_delivery=False))
 
 
-class ImplantListRoutes:
-    """A caller who may not see a patient's implants still gets the entries that they have recorded or corrected.
+def visible_entries(services: NodeServices, patient: bytes, caller: bytes) -> list[GivenItem]:
+    """Return those of a patient's entries that a caller may see and correct, the newest first. This blocks.
 
-    The response does not say that others are missing. The operator's DID is empty, like that of an unknown patient.
+    A caller who may not see her implants still gets the entries that they have recorded or corrected.
+    The operator's DID is empty, like that of an unknown patient.
     """
+    implants = services.supply_chain.implants
+    items = implants.history(patient)
+    if not (patient and items):
+        return items
+    is_hidden = bool(caller) and _is_hidden(services, patient, caller)
+    return [each for each in items if _is_callers(each, caller) or (not is_hidden and implants.may_name(each.patient))]
+
+
+def recent_unnamed_entries(services: NodeServices, caller: bytes) -> list[GivenItem]:
+    """Return a caller's entries without a patient from the last days. No patient's list has them. This blocks."""
+    since_ms = services.wall_ms() - _RECENT_MS
+    items = services.supply_chain.implants.history(b"")
+    return [each for each in items if _is_callers(each, caller) and max(each.time_ms, each.replaced_ms) > since_ms]
+
+
+def _is_callers(item: GivenItem, caller: bytes) -> bool:
+    return caller == item.pharmacist or (item.correction is not None and caller == item.correction.by)
+
+
+def _is_hidden(services: NodeServices, patient: bytes, reader: bytes) -> bool:
+    """A denial is the person's, so it counts in each of her charts. Only broken glass may override it."""
+    context = services.context
+    policies = services.release_policies.for_request()
+    rights = policies.rights_of(reader, patient)
+    if rights.on_ledger.is_emergency and rights.covers_all_of({"device"}):
+        return False
+    related = policies.related_charts_of(patient)
+    charts = {*services.supply_chain.recipients.charts_of(patient), *related.linked, *related.possible}
+    return related.has_lost_charts or any(
+        hides_devices(context.state, chart, reader, context.now_s()) for chart in charts
+    )
+
+
+class ImplantListRoutes:
+    """No response says that entries are hidden from its caller."""
 
     def __init__(self, services: NodeServices) -> None:
         self._services = services
@@ -51,14 +89,17 @@ class ImplantListRoutes:
     ) -> ImplantEntries:
         """The implants that this hospital has recorded for a ``patient``, with their corrections and recalls.
 
-        With ``gtin`` and ``serial`` instead, it is the entry of that device. No consent is needed, but the patient's
-        exclusions apply. The request goes into her access log, and never onto the ledger.
+        With ``gtin`` and ``serial`` instead, it is the entry of that device. With none of them, it is the caller's
+        entries of the last 10 days that name no patient. No consent is needed, but the patient's exclusions apply.
+        The request goes into her access log, and never onto the ledger.
         """
         caller = authorization.caller_did(request) or b""
         if patient and not (gtin or serial):
             work = in_thread(self._of_patient, self._chart(patient), caller)
         elif gtin and serial and not patient:
             work = in_thread(self._of_device, PackLabel(gtin, None, serial), caller)
+        elif not (patient or gtin or serial):
+            work = in_thread(self._of_patient, b"", caller)
         else:
             raise ProblemError(400, "request.invalid", "give either patient, or gtin and serial", field="patient")
         return await translate_supply_chain_errors(work)
@@ -84,7 +125,7 @@ class ImplantListRoutes:
         return await in_thread(self._of_patient, patient, caller)
 
     async def _correct(self, change: ImplantChange, patient: bytes, caller: bytes) -> None:
-        visible = await in_thread(self._visible, patient, caller, reads_only=True)
+        visible = await in_thread(visible_entries, self._services, patient, caller, reads_only=True)
         item = next((each for each in visible if each.id.hex() == change.entry), None)
         if item is None:
             raise SupplyChainError("product.entry_changed", "this patient's list has no such entry", "entry")
@@ -97,7 +138,8 @@ class ImplantListRoutes:
         if change.removed_on:
             await in_thread(corrections.mark_removed, item, change.removed_on, caller)
         elif change.action == "wrong-patient":
-            await in_thread(corrections.move, item, other, caller)
+            stored = await in_thread(self._trade.implants.patient_to_store, other, reads_only=True)
+            await in_thread(corrections.move, item, stored, caller)
         elif change.action == "not-used":
             await corrections.mark_not_used(item, caller)
         else:
@@ -107,15 +149,16 @@ class ImplantListRoutes:
         return read_patient_code(self._services.ledger, did) if did else b""
 
     def _of_patient(self, patient: bytes, caller: bytes) -> ImplantEntries:
-        # The devices of unknown patients are nobody's list. Each is found by its serial number.
-        return self._show(patient, self._visible(patient, caller) if patient else [])
+        if not patient:
+            return self._show(b"", recent_unnamed_entries(self._services, caller))
+        return self._show(patient, visible_entries(self._services, patient, caller))
 
     def _of_device(self, label: PackLabel, caller: bytes) -> ImplantEntries:
         recipients = self._trade.recipients
         item = recipients.with_serial(label.normalised())
         if item and item.is_implant:
             patient = item.patient and recipients.current_chart(item.patient)
-            if found := [each for each in self._visible(patient, caller) if each.id == item.id]:
+            if found := [each for each in visible_entries(self._services, patient, caller) if each.id == item.id]:
                 return self._show(patient, found)
         return self._show(b"", [])
 
@@ -124,30 +167,4 @@ class ImplantListRoutes:
             patient=encode_did(patient) if patient else None,
             is_named=bool(patient) and self._trade.implants.may_name(patient),
             entries=[*map(self._trade.implants.show_entry, items)],
-        )
-
-    def _visible(self, patient: bytes, caller: bytes) -> list[GivenItem]:
-        implants = self._trade.implants
-        items = implants.history(patient)
-        if not (patient and items):
-            return items
-        is_hidden = bool(caller) and self._is_hidden(patient, caller)
-
-        def is_visible(item: GivenItem) -> bool:
-            is_callers = caller == item.pharmacist or (item.correction is not None and caller == item.correction.by)
-            return is_callers or (not is_hidden and implants.may_name(item.patient))
-
-        return [*filter(is_visible, items)]
-
-    def _is_hidden(self, patient: bytes, reader: bytes) -> bool:
-        """A denial is the person's, so it counts in each of her charts. Only broken glass may override it."""
-        context = self._services.context
-        policies = self._services.release_policies.for_request()
-        rights = policies.rights_of(reader, patient)
-        if rights.on_ledger.is_emergency and rights.covers_all_of({"device"}):
-            return False
-        related = policies.related_charts_of(patient)
-        charts = {*self._trade.recipients.charts_of(patient), *related.linked, *related.possible}
-        return related.has_lost_charts or any(
-            hides_devices(context.state, chart, reader, context.now_s()) for chart in charts
         )

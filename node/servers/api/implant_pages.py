@@ -20,7 +20,7 @@ from node.hospital.supply_chain.stock import Pack, SupplyChainError
 from node.hospital.supply_chain.verification import decide_verdict
 from node.ledger.views.rendering import format_time_s
 from node.servers.api import authorization
-from node.servers.api.implant_lists import log_correction
+from node.servers.api.implant_lists import log_correction, recent_unnamed_entries, visible_entries
 from node.servers.api.own_charts import find_activated_charts
 from node.servers.api.recipient_operations import record_or_submit
 from node.servers.api.responses import PatientDid, decode_json, parse_did_param
@@ -145,11 +145,12 @@ class ImplantRecordingRoutes:
         """Record that a patient has a device. The response is that of a new scan."""
         body = decode_json(await request.body(), CounterImplant)
         patient = read_patient_code(self._ledger, body.patient)
+        caller = authorization.caller_did(request) or b""
 
         async def work() -> DeviceVerdict:
             if body.corrects:
-                wrong = await in_thread(self._implant, body.label, None, reads_only=True)
-                await self._log_correction(request, wrong.patient, patient)
+                wrong = await in_thread(self._implant_with_serial, body.label, caller, reads_only=True)
+                await log_correction(self._services, caller, wrong.patient, patient)
             else:
                 wrong = None
             operation = goods.Implant(
@@ -175,10 +176,16 @@ class ImplantRecordingRoutes:
         """Mark an implant as not used, and put it back into stock. The response is that of a new scan."""
         body = decode_json(await request.body(), CounterImplant)
         patient = read_patient_code(self._ledger, body.patient)
+        caller = authorization.caller_did(request) or b""
 
         async def work() -> DeviceVerdict:
-            item = await in_thread(self._implant, body.label, patient, reads_only=True)
-            await self._log_correction(request, patient)
+            item = await in_thread(self._implant_of_patient, body.label, patient, caller, reads_only=True)
+            await log_correction(self._services, caller, item.patient and patient)
+            if not (item.serial or item.patient):
+                # The operation finds a device without a serial number by its patient.
+                await self._trade.implant_corrections.mark_not_used(item, caller)
+                self._trade.on_recalls_changed()
+                return await self._verdict(body.label)
             if item.serial:
                 operation = goods.Undo(gtin=item.gtin, serials=[item.serial])
             else:
@@ -187,16 +194,24 @@ class ImplantRecordingRoutes:
 
         return await translate_supply_chain_errors(work())
 
-    async def _log_correction(self, request: Request, *patients: bytes) -> None:
-        await log_correction(self._services, authorization.caller_did(request) or b"", *patients)
+    def _implant_with_serial(self, label: PackLabel, caller: bytes) -> GivenItem:
+        item = self._trade.recipients.with_serial(label)
+        patient = self._trade.recipients.current_chart(item.patient) if item and item.patient else b""
+        return self._newest_among(label, visible_entries(self._services, patient, caller) if item else [])
 
-    def _implant(self, label: PackLabel, patient: bytes | None) -> GivenItem:
-        """Return a patient's newest entry about a device, or without a patient the one with its serial number."""
-        charts = self._trade.recipients.charts_of(patient) if patient else None
-        entries = [each for each in self._entries(label) if (each.patient in charts if charts else each.serial)]
-        if not (entries and entries[0].is_implant):
-            raise SupplyChainError("product.not_dispensed", f"{label.describe()} is not recorded as such an implant")
-        return entries[0]
+    def _implant_of_patient(self, label: PackLabel, patient: bytes, caller: bytes) -> GivenItem:
+        items = visible_entries(self._services, patient, caller)
+        if not self._trade.implants.may_name(patient):
+            items += recent_unnamed_entries(self._services, caller)
+        return self._newest_among(label, items)
+
+    def _newest_among(self, label: PackLabel, visible: list[GivenItem]) -> GivenItem:
+        """Return the newest entry about a device. One that is not ``visible`` is refused like a missing one."""
+        ids = {each.id for each in visible}
+        if item := next((each for each in self._entries(label) if each.id in ids), None):
+            return item
+        detail = f"{label.describe()} is not recorded as such an implant, or you may not correct its entry"
+        raise SupplyChainError("product.not_dispensed", detail, "serial")
 
     async def _run(self, operation: goods.Form, label: PackLabel, request: Request) -> DeviceVerdict:
         for submitted in await record_or_submit(operation, self._trade, authorization.caller_did(request) or b""):

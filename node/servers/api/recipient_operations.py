@@ -86,11 +86,19 @@ async def _give_to_patient(operation: ToPatient, trade: SupplyChainComponents, b
     recipient = GivenItem(patient=patient, pharmacist=by, is_implant=isinstance(operation, goods.Implant))
     submitted = list[Submission]()
     if not await in_thread(_pass_on, operation, label, recipient, trade):
-        submitted = await _give_new(operation, label, recipient, trade)
+        stored = await in_thread(_as_stored, recipient, trade, reads_only=True)
+        submitted = await _give_new(operation, label, stored, trade)
     # Any other item was checked against the recalls just now.
     if operation.past or operation.instead_of or (recipient.is_implant and not submitted):
         trade.on_recalls_changed()
     return submitted
+
+
+def _as_stored(recipient: GivenItem, trade: SupplyChainComponents) -> GivenItem:
+    """Leave out the patient of an implant if she may not be named. This blocks."""
+    if not recipient.is_implant:
+        return recipient
+    return replace(recipient, patient=trade.implants.patient_to_store(recipient.patient))
 
 
 def _pass_on(operation: ToPatient, label: PackLabel, recipient: GivenItem, trade: SupplyChainComponents) -> bool:
@@ -107,7 +115,7 @@ def _pass_on(operation: ToPatient, label: PackLabel, recipient: GivenItem, trade
             for each in contents:
                 trade.off_ledger.require_usable(PackLabel(each.gtin, each.lot, each.serial), each)
         for each in (*contents, source):
-            trade.recipients.pass_on(each, recipient)
+            trade.recipients.pass_on(each, _as_stored(recipient, trade))
         return True
 
 
@@ -144,7 +152,9 @@ def _find_source(
 def _is_free_for(item: GivenItem, recipient: GivenItem, *, is_past: bool) -> bool:
     """Tell whether an item goes on to a patient although nobody has said where it comes from."""
     if not item.serial:
-        return is_past and not (item.patient or item.ward)
+        # An implant that was recorded without a name is somebody else's, and a recall must go on counting it.
+        is_unnamed = item.is_implant and not item.replaces
+        return is_past and not (item.patient or item.ward or is_unnamed)
     if item.patient:
         return item.patient == recipient.patient and recipient.is_implant and not item.is_implant
     # If an unknown person has got this serial number, the pack in hand may be a copy.

@@ -12,6 +12,7 @@ from tests.support.fixtures.implant_fixtures import ANA, DORA, PAULA, ROSA, RUTH
 from tests.support.hospitals import content_of
 from tests.support.product_ledger import GTIN
 from tests.support.provisions import provision
+from tests.support.small_ledger import Actor
 from tests.support.story import DAY_S
 
 pytestmark = pytest.mark.slow
@@ -36,6 +37,10 @@ def revoke_and_grant_again(theatre: Theatre) -> None:
 def let_a_consent_run_out(theatre: Theatre) -> None:
     theatre.chain.grant(ROSA, provision(**TRACKING, period=Period(None, theatre.chain.time_s + 60)))
     theatre.chain.time_ms += 3_600_000
+
+
+def stored_of(theatre: Theatre, patient: Actor) -> list:
+    return theatre.node.supply_chain.recipients.store.implants(patient.key)
 
 
 CHOICES = {
@@ -67,7 +72,73 @@ def test_an_implant_is_always_recorded_and_her_earlier_choice_decides_if_she_is_
         assert len((await theatre.chart(ROSA))["implants"]) == len(await theatre.entries(ROSA, PAULA)) == is_named
         assert len(theatre.command(f"implants --patient {did(ROSA)}")["implants"]) == is_named
         own = await theatre.get(ROSA, "products/patient-implants", patient=did(ROSA))
-        assert (len(own["implants"]), own["may_record"], own["is_excluded"]) == (1, is_named, choice == "excluded")
+        assert (own["may_record"], own["is_excluded"]) == (is_named, choice == "excluded")
+        assert len(own["implants"]) == len(stored_of(theatre, ROSA)) == is_named
+
+    in_the_theatre(tmp_path, work)
+
+
+def test_a_later_refusal_leaves_an_implant_on_her_own_page_and_out_of_the_others(tmp_path):
+    async def work(theatre: Theatre) -> None:
+        theatre.let_dora_read(ROSA)
+        await theatre.record("H01", ROSA)
+
+        revoke(theatre)
+
+        assert (await theatre.chart(ROSA))["implants"] == await theatre.entries(ROSA, TOM) == []
+        assert theatre.command(f"implants --patient {did(ROSA)}")["implants"] == []
+        assert len((await theatre.get(ROSA, "products/patient-implants", patient=did(ROSA)))["implants"]) == 1
+
+    in_the_theatre(tmp_path, work)
+
+
+def test_no_way_to_record_an_implant_stores_a_patient_who_has_refused(tmp_path):
+    async def work(theatre: Theatre) -> None:
+        exclude(theatre, **TRACKING)
+        theatre.command(f"issue --gtin {GTIN} --serial H01 --ward Theatre")
+        moved = await theatre.record("H02", RUTH)
+        await theatre.record("H03", RUTH)
+
+        assert await theatre.correct(RUTH, moved, "wrong-patient", to=did(ROSA)) == ""
+        for device in (
+            f"{GTIN} --serial H01",
+            f"{GTIN} --serial H03 --instead-of {did(RUTH)}",
+            f"{GTIN} --serial H04 --past",
+            f"{GTIN} --lot H1 --serial-unknown",
+            "04012345123456 --lot P1 --unverified",
+            "04012345123456 --lot P1 --past",
+        ):
+            theatre.command(f"implant --gtin {device} --patient {did(ROSA)}")
+
+        assert stored_of(theatre, ROSA) == []
+        assert [each["patient"] for each in theatre.command("implants")["implants"]] == [None] * 7
+
+    in_the_theatre(tmp_path, work)
+
+
+@pytest.mark.parametrize("device", [{"lot": "H1", "serial": "H01"}, {"lot": "S1"}], ids=["serial", "lot"])
+def test_whoever_recorded_an_implant_without_a_name_can_correct_it(tmp_path, device):
+    async def work(theatre: Theatre) -> None:
+        def counted() -> int:
+            return theatre.command(f"lot --gtin {GTIN} --lot {device['lot']}")["here"].get("unnamed", 0)
+
+        theatre.command(f"commission --gtin {GTIN} --lot S1 --expiry 900d --quantity 5")
+        exclude(theatre, **TRACKING)
+        scanned = {"gtin": GTIN, "patient": did(ROSA), **device}
+        await theatre.post(ANA, "implants", **scanned)
+        (entry,) = (await theatre.get(ANA, "counter/implants"))["entries"]
+        assert (await theatre.get(TOM, "counter/implants"))["entries"] == []
+
+        assert ((await theatre.post(ANA, "implants/undo", **scanned))["answer"], counted()) == ("genuine", 0)
+        assert (await theatre.correct(None, entry["entry"], "undo"), counted()) == ("", 1)
+        assert theatre.command(f"lot --gtin {GTIN} --lot {device['lot']}")["here"]["held"] == 4 + ("serial" in device)
+        assert (await theatre.correct(None, entry["entry"], "wrong-patient", to=did(RUTH)), counted()) == ("", 0)
+
+        options = " ".join(f"--{name} {value}" for name, value in scanned.items()).replace("H01", "H02")
+        theatre.command(f"implant {options}")
+        assert counted() == 1
+        theatre.command(f"correct-implant {'H02' if 'serial' in device else 'S1'} --patient {did(ROSA)} --not-used")
+        assert counted() == 0
 
     in_the_theatre(tmp_path, work)
 
@@ -95,6 +166,12 @@ def test_a_denial_hides_the_list_from_a_nurse_except_what_she_has_recorded(tmp_p
         assert (after == before, by_serial["patient"]) == ((True, None) if is_hidden else (False, did(ROSA)))
         if is_hidden:
             assert await theatre.correct(ROSA, entry, "not-used", TOM) == "product.entry_changed"
+            hip = {"gtin": GTIN, "serial": "H01"}
+            hers = await theatre.post(TOM, "implants/undo", **hip, patient=did(ROSA))
+            not_hers = await theatre.post(TOM, "implants/undo", **hip, patient=did(RUTH))
+            moved = await theatre.post(TOM, "implants", **hip, patient=did(RUTH), corrects=True)
+            assert hers["code"] == moved["code"] == "product.not_dispensed"
+            assert hers["detail"] == not_hers["detail"]
         assert await theatre.correct(ROSA, entry, "wrong-patient", ANA, to=did(RUTH)) == ""
 
     in_the_theatre(tmp_path, work)

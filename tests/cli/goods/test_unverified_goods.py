@@ -123,6 +123,8 @@ def test_a_setting_names_patients_without_a_key_but_shares_none_of_their_implant
 
     for node in network.nodes.values():
         node.supply_chain.implants.tracks_without_key = True
+    assert [each["patient"] for each in product(network, "implants")["implants"]] == [None]
+    product(network, f"{implant} --past")
 
     assert [each["patient"] for each in product(network, "implants")["implants"]] == [keyless]
     north = network.nodes["north"].supply_chain.implant_sharing

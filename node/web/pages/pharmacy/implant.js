@@ -8,7 +8,7 @@ import { html, omitted, render } from '../template.js';
 import { doing, h, say } from '../view.js';
 import { framed, trying } from './frame.js';
 import { productName, why } from './goods.js';
-import { implantList } from './implant_list.js';
+import { implantList, unnamedList } from './implant_list.js';
 import { askToMove, identityOf, QUESTIONS } from './implant_questions.js';
 import { recipientSearch } from './recipient.js';
 import { camera, scannerSetup } from './scanners.js';
@@ -25,13 +25,14 @@ import { packFacts, verdictBox } from './verdict.js';
  * @property {string} sentence shown while there is no device
  * @property {string} colour of that sentence
  * @property {List | null} list the patient's, once it has arrived
+ * @property {List | null} unnamed the nurse's recent entries without a patient, if this patient may not be named
  * @property {string} listTrouble why it has not
  * @property {Device[]} scanned and not recorded
  * @property {string | null} ward that the last device without a serial number was taken from
  * @typedef {{ here: Here, state: State, update: (changes: Partial<State>) => void, listRequests: number }} Page
  */
 
-const NO_PATIENT = { patient: null, list: null, listTrouble: '' };
+const NO_PATIENT = { patient: null, list: null, unnamed: null, listTrouble: '' };
 const USABLE = ['genuine', 'not-covered'];
 const UNCERTAIN = ['implanted', 'cannot-say', 'serial-needed', 'partly-recalled', 'arriving', 'packed'];
 
@@ -93,7 +94,9 @@ async function loadList(page) {
   try {
     /** @type {List} */
     const list = await get(here.me, '/v1/counter/implants', { patient });
-    if (isLatest()) update({ list, listTrouble: '' });
+    /** @type {List | null} */
+    const unnamed = list.is_named ? null : await get(here.me, '/v1/counter/implants', {});
+    if (isLatest()) update({ list, unnamed, listTrouble: '' });
     await lookStaff(here, list);
     update({});
   } catch (error) {
@@ -135,7 +138,7 @@ function moveHere(page, { gtin, serial }, patient) {
       return;
     }
     await Promise.all([lookStaff(here, found), here.names.lookPatients(found.patient ? [found.patient] : [])]);
-    askToMove({ here, patient: found.patient, entry, onChanged: afterCorrection(page) }, patient);
+    askToMove({ here, patient: found.patient, entry, onChanged: afterCorrection(page) }, patient, state.list?.is_named ?? true);
   });
   return html`<p><button id="move-here" aria-haspopup="dialog" @click=${open}>${words('implant.correct')}</button></p>`;
 }
@@ -197,11 +200,13 @@ function unrecordedList({ scanned, device }) {
 
 /** @param {Page} page */
 function listOf(page) {
-  const { here, state: { patient, list, listTrouble } } = page;
+  const { here, state: { patient, list, unnamed, listTrouble } } = page;
   if (!patient) return omitted;
   if (listTrouble) return html`<p class="card alarm">${listTrouble} <button @click=${() => loadList(page)}>${words('implant.loadAgain')}</button></p>`;
   if (!list) return html`<p class="soft">${words('counter.checking')}</p>`;
-  return implantList(here, list, (action, entry) => QUESTIONS[action]({ here, patient, entry, onChanged: afterCorrection(page) }));
+  /** @type {(whose: string | null) => import('./implant_list.js').Correct} */
+  const correct = (whose) => (action, entry) => QUESTIONS[action]({ here, patient: whose, entry, onChanged: afterCorrection(page) });
+  return html`${implantList(here, list, correct(patient))}${unnamed?.entries.length ? unnamedList(here, unnamed, correct(null)) : omitted}`;
 }
 
 /**

@@ -24,6 +24,7 @@ import { productName } from './goods.js';
  * @property {boolean} is_out_of_stock
  * @typedef {{ patient: string | null, is_named: boolean, entries: Entry[] }} List
  * @typedef {'wrong-patient' | 'not-used' | 'removed' | 'undo'} Action
+ * @typedef {(action: Action, entry: Entry) => void} Correct
  */
 
 /** @type {Action[]} */
@@ -64,7 +65,7 @@ function tags({ status, removed_on: day, recalled, possibly, level }) {
 /**
  * @param {Here} here
  * @param {Entry} entry
- * @param {(action: Action, entry: Entry) => void} correct
+ * @param {Correct} correct
  */
 function line(here, entry, correct) {
   const { status, corrected } = entry;
@@ -92,9 +93,20 @@ const currentFirst = (entries) => [...entries].sort((one, other) => Number(one.s
  * The list never says "none": the patient may hide entries from this reader.
  * @param {Here} here
  * @param {List} list
- * @param {(action: Action, entry: Entry) => void} correct
+ * @param {Correct} correct
  */
 export const implantList = (here, { entries }, correct) => html`
   <h2>${words('implant.listed', { hospital: here.names.hospital(here.me.member) })}</h2>
   ${entries.length ? html`<ol id="implant-list" class="card lines">${currentFirst(entries).map((entry) => line(here, entry, correct))}</ol>` : omitted}
   <p class="soft" id="more-implants">${words(entries.length ? 'implant.mayBeMore' : 'implant.nothingListed')}</p>`;
+
+/**
+ * No patient's list has these entries, so their author corrects them here.
+ * @param {Here} here
+ * @param {List} list
+ * @param {Correct} correct
+ */
+export const unnamedList = (here, { entries }, correct) => html`
+  <h2>${words('implant.unnamedList')}</h2>
+  <p class="soft">${words('implant.unnamedWhose')}</p>
+  <ol id="unnamed-list" class="card lines">${currentFirst(entries).map((entry) => line(here, entry, correct))}</ol>`;

@@ -1,12 +1,12 @@
 // The questions before an implant's entry is corrected. Each names its patient.
 // No question is a form, and none begins with the focus on its button: scanners send Enter, which must not confirm.
 import { mrnValue } from '../../js/mrn.js';
-import { post } from '../../js/node.js';
+import { get, post } from '../../js/node.js';
 import { birthday, words } from '../../words/words.js';
 import { html, omitted } from '../template.js';
-import { ask, closeDialogs, h } from '../view.js';
+import { ask, closeDialogs, h, say } from '../view.js';
 import { trying } from './frame.js';
-import { productName } from './goods.js';
+import { productName, why } from './goods.js';
 import { labelWords, originWords } from './implant_list.js';
 import { recipientSearch } from './recipient.js';
 
@@ -14,7 +14,7 @@ import { recipientSearch } from './recipient.js';
  * @typedef {import('./goods.js').Here} Here
  * @typedef {object} Subject
  * @property {Here} here
- * @property {string | null} patient for whom the entry stands; null if she is not known yet
+ * @property {string | null} patient for whom the entry stands; null if she is not known yet, or may not be named
  * @property {import('./implant_list.js').Entry} entry
  * @property {() => Promise<void>} onChanged
  */
@@ -61,19 +61,21 @@ function confirmation({ here, patient, entry, onChanged }, change, label, look =
 }
 
 /** @param {Subject} subject */
-const whose = ({ here, patient }) => html`<p>${here.names.patient(patient)}</p>`;
+const whose = ({ here, patient }) => html`<p>${patient ? here.names.patient(patient) : words('implant.noName')}</p>`;
 
 /**
  * @param {Subject} subject
  * @param {string | null} right
+ * @param {boolean} isNamed whether the entry will name the right patient
  */
-export function askToMove(subject, right) {
+export function askToMove(subject, right, isNamed = true) {
   const { here, patient, entry } = subject;
   const [from, to] = [identityOf(here, patient), identityOf(here, right)];
   /** @type {(title: unknown, who: typeof from) => unknown} */
   const card = (title, { name, facts }) => html`<div><small>${title}</small><b>${name}</b>${facts.map((fact) => html`<span>${fact}</span>`)}</div>`;
   const change = html`<button class="plain" @click=${() => askWhoGotIt(subject)}>${words('implant.change')}</button>`;
-  const effect = (!right && 'implant.move.unknown') || (patient ? 'implant.move.effect' : 'implant.move.found');
+  const effectIfNamed = patient ? 'implant.move.effect' : 'implant.move.found';
+  const effect = (!right && 'implant.move.unknown') || (isNamed ? effectIfNamed : 'implant.move.unnamed');
   const label = right ? words('implant.move.yes', { who: to.name }) : words('implant.move.yesUnknown', { who: from.name });
   question(subject, 'implant.move.title', html`
     <p class="soft">${originWords(here, entry)}</p>
@@ -90,7 +92,8 @@ function askWhoGotIt(subject) {
   /** @param {{ text: string }} found */
   async function scanned({ text }) {
     await here.names.lookPatients([text]).catch(() => null); // The question then shows the end of her code.
-    askToMove(subject, text);
+    await get(here.me, '/v1/counter/implants', { patient: text })
+      .then((list) => askToMove(subject, text, list.is_named), (error) => say(why(error), true));
   }
   question(subject, 'implant.who.title', html`
     ${patient ? html`<p>${words('implant.who.now', { who: here.names.patient(patient) })}</p>` : omitted}
@@ -126,7 +129,7 @@ function askToUndo(subject) {
   const { here, patient, entry } = subject;
   question(subject, 'implant.undo.title', html`
     ${whose(subject)}
-    <p>${words(`implant.undo.${entry.status}`, { who: identityOf(here, patient).name })}</p>
+    <p>${words(`implant.undo.${entry.status}`, { who: patient ? identityOf(here, patient).name : words('implant.itsPatient') })}</p>
     ${confirmation(subject, () => ({ action: 'undo' }), words('implant.undo.yes'))}`);
 }
 
