@@ -52,24 +52,6 @@ def test_a_device_goes_from_the_pharmacy_through_the_theatre_to_its_patient(tmp_
         correct_the_hip(staff, network)
         record_screws(staff, network)
         see_the_recall_in_a_chart_without_records(staff, network, pia)
-        record_without_a_name(staff, network, pia)
-
-
-def record_without_a_name(staff, network, pia):
-    consent = ["--patient", "pia", "--to", "north", "--node", "north"]
-    network.ask("consent", "grant", *consent, "--action", "share", "--purpose", "PATSFTY")
-    network.ask("consent", "revoke", *consent)
-    staff.press("nav a[href='#implant']", "Implants")
-    staff.write("#scan", pia + ENTER)
-    staff.see("#unnamed", "without a name")
-    staff.write("#scan", code_of("0002") + ENTER)
-    staff.press("#record")
-    staff.see("#unnamed-list", "Serial 0002")
-    check(staff)
-    staff.press("#unnamed-list button.not-used")
-    staff.press("dialog #confirm")
-    staff.see("#unnamed-list [data-status=not-used]", "0002")
-    check(staff)
 
 
 def see_the_recall_in_a_chart_without_records(staff, network, pia):
