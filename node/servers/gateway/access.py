@@ -1,5 +1,22 @@
 """Reads a patient's records for callers who may read them. It stores nothing.
 
+The node gets the right to read a record from the ledger (a *permit*), and the key from the record's *custodian*, the
+hospital that stores it. The gateway decrypts the content, and checks it against the *commitment* on the ledger. A small
+ciphertext comes with its key. A large one is fetched separately, and passes through ``large_records``.
+
+* No key or content is cached, because the custodian checks the permit at each read. Reads that one token sends at the
+  same time are combined into one request to the node.
+* A search reads in groups, several at once. If a consent limits the number of reads (``are_counted``), the groups run
+  one after the other, so that the first results get them.
+* A stored resource is not returned as it is. It gets this server's id, version and patient, and references that mean
+  the same here as at its custodian. Its Medication is inlined, and a letter's attachment becomes a link to a Binary.
+* A refused read by id must appear in the patient's trail. A refused look-up leaves no entry on the ledger, so the
+  gateway then also asks for a permit, only to have the refusal recorded.
+* A refusal for lack of a consent tells the clinician how to ask the patient, or to break the glass.
+
+Example: a DiagnosticReport refers to the first version of a result, which has since been corrected. ``GET
+Observation/r-…`` with that id reads the newest version, and returns it under the same id with ``versionId`` 2.
+
 The FHIR operations at the end, such as ``$break-the-glass``, get a caller the right to read. Those for emergencies and
 treatments are here too, because callers use them when a read or a search is refused.
 """

@@ -1,4 +1,25 @@
-"""The gateway's HTTP interface: declares its routes, admits each request, and passes it to its handler."""
+"""The gateway's HTTP interface: declares its routes, admits each request, and passes it to its handler.
+
+The gateway does not verify tokens itself. It asks the node who a token's ``holder`` is, and sends the token along with
+each request, so the node checks every permission again. It also gets its configuration (``about``) from the node, at
+most a minute old. People and service clients (``programs``) have different base addresses, because they get their
+tokens in different places. Routes are declared under ``/fhir`` for both.
+
+``AccessControlMiddleware`` calls three steps, which pass their results on in the ASGI ``scope``:
+
+1. ``find_route`` reads the path as a type and an interaction (``wanted``), and refuses what ``capabilities`` does not
+   list. The gateway does not start if something listed there has no declaration.
+2. ``admit`` checks the token, its SMART scopes, and that a person has a role. The scopes for a Bundle are checked
+   later, entry by entry.
+3. ``_answer`` builds the ``FhirRequest`` and calls the handler. Then it marks the response if the node may have been
+   behind, and fills in large attachments.
+
+A holder is cached for up to 30 seconds, but only used to read or store one record. Those requests take the token to the
+node anyway, so a revoked person is still refused at once.
+
+Example: ``GET Observation/r-…`` is a ``read`` of an Observation, and needs a scope such as ``user/Observation.r``.
+There is no route for that type itself, so it takes ``GET /fhir/{type}/{id}``.
+"""
 
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence

@@ -1,8 +1,22 @@
 """Receives ATNA messages as syslog over TLS (RFC 5425), and passes them to the node for the hospital's access log.
 
-Syslog has no acknowledgements, so a sender never retries. Messages are therefore spooled on disk until the node has
-stored them. They are encrypted for the member's public key, so a thief of the gateway's disk cannot read them. The node
-also learns of each period in which messages may have been lost.
+ATNA is the IHE profile by which a hospital's systems report who has accessed what. Syslog has no acknowledgements, so a
+sender never learns that a message was lost. The gateway therefore writes messages to a *spool* on disk, and deletes
+them only after the node has stored them. A *client* is a sender, known by the names in its TLS certificate.
+
+* Spooled messages are encrypted (``is_sealed``) for the member's public key, so a thief of the gateway's disk cannot
+  read them. Those that arrive before the node has first sent that key are encrypted when it does.
+* If the spool is full, the gateway stops reading from that client and waits for room. It drops nothing while it runs.
+* A *gap* is a period in which messages may have been lost: the gateway was down, had no room, or ended a connection
+  early. Gaps are spooled too, and the node stores them, so that a silent period does not look like one without
+  accesses.
+* A crash cannot record itself. So the gateway stores the time every ten seconds, with the cause ``crash``. An orderly
+  stop changes the cause to ``restart``. The next start turns that row into a gap of all clients.
+* At a stop, the gateway half-closes each connection and reads what is still on its way. It resets a connection that the
+  client keeps open, so that the client's next write fails and can be repeated.
+
+Example: the gateway stores the time at 10:00:00, is killed at 10:00:07, and starts at 10:05:00. The node then gets the
+spooled messages, and a gap from 10:00:00 to 10:05:00 with the cause ``crash``.
 """
 
 import logging

@@ -1,5 +1,20 @@
 """Consents: drafts that patients have not signed yet, and the signed ones on the ledger.
 
+Only a patient or her delegate can sign a consent, so a Consent that a client creates is a *draft*, with the status
+``proposed``. It permits nothing, and only this gateway stores it. A draft with a rule that the ledger cannot enforce is
+refused.
+
+* If it can, the gateway also sends a *request*, which the patient sees and answers on her page. A request is simpler
+  than a draft: it is for the clinician who sends it, and has one purpose, categories and an end. It may ask for less
+  than the draft, never for more. Without a request, the patient must get the draft as a file.
+* A tag in the stored draft has the request's id, or why none was sent. Clients get the request's current status in a
+  header and in the narrative. The draft itself stays ``proposed``.
+* A clinician's search has only drafts, and a note says so. Service clients also get the signed consents.
+
+Example: a physician posts a draft that lets her read laboratory results for treatment. The response has
+``X-CareTrace-Request: open``, and a later read of the draft has ``granted``. With an exception in the draft, it is
+``not-sent``.
+
 ``capabilities`` declares the search parameters. ``node.servers.api.fhir`` serves the signed consents.
 """
 

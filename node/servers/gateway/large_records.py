@@ -1,8 +1,20 @@
 """Passes large records on without holding them in memory.
 
-The ciphertext goes to a temporary file, and is checked against the ledger's commitment before the client gets a byte.
-The rest of the gateway sees an outline, in which a placeholder stands for each attachment. When the response is sent,
-each placeholder ("mark") is replaced by its text, which is decrypted chunk by chunk.
+A ciphertext above 1 MiB goes to a temporary file, and is checked against the ledger's commitment before the client gets
+a byte. The plain content is never written to disk: each pass over it decrypts the file again.
+
+The rest of the gateway sees an *outline*: the record's JSON, with a placeholder (``mark``) for each ``data`` value
+above 64 KiB. It parses and rewrites that like any small resource. When the response is sent, each placeholder is
+replaced by its text, chunk by chunk. This takes two passes, because the first finds the length for the header.
+
+* Placeholders are random, so a record cannot contain one to get another record's attachment.
+* Only base64 is left out of an outline. Other long text, such as a series of measurements, must be seen by searches.
+* The outline of a file that is no resource, such as a PDF, is its first 64 KiB.
+* A resource has no outline if it is XML or not UTF-8, if a long ``data`` is not base64, or if more than 2 MiB would
+  remain. It is loaded whole, up to 256 MiB.
+
+Example: a DiagnosticReport has a PDF of 80 MB in ``presentedForm``. Its outline has a few kilobytes, with ``"data":
+"attachment-3f…"``. The handler gives it an id and a patient, and the client gets it with the whole PDF.
 """
 
 import json

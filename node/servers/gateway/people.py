@@ -1,6 +1,24 @@
 """Finds, reads, creates and updates Patients, and moves an MRN from one patient to another.
 
-Callers identify patients by MRN. The node stores the DID for each MRN, encrypted.
+A patient has three kinds of names. The ledger knows her *DID*, the hospital's systems know her *MRNs* (``numbers``, as
+``system|value``), and this server's Patient resource has an *id*. The node stores which belong together, so a Patient
+is built from its response. A ``find_`` function returns None for an unknown patient, and a ``resolve_`` one refuses
+her.
+
+* An id counts only if this hospital's node gave it, because Patient/17 of another server is another person. If a
+  reference has an unknown id and an identifier, the identifier decides. If both name different patients, it is refused.
+* A new MRN is stored only beside a DID or in a merge, and only for a caller with the scope. The node first compares
+  name and birth date with those that it knows. ``X-CareTrace-Confirm`` overrides a conflict.
+* A record remembers the MRNs by which its sender named the patient (``named_by``). If one was linked to the wrong DID,
+  a conditional PUT with the right DID moves the MRN and these records.
+* A transferred patient may have two DIDs here: the hospital's unclaimed chart with the MRN, and her own, which she has
+  shown at the desk (``shown_did``). The two are no conflict. She can sign a consent only for her own.
+* A cached patient may be outdated. So an upload names her by a *stamp*, which has a digest of her id and MRNs. If the
+  node refuses that, the gateway looks her up again.
+
+Example: the desk has linked MRN 4711 to Anna's DID, but it is Maria's. A service client sends ``PUT
+Patient?identifier=SYSTEM|4711`` with Maria's DID. That moves the MRN, and the results that were sent under it. A result
+that named Anna by her DID stays.
 """
 
 import re

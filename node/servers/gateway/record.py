@@ -1,6 +1,29 @@
 """Stores resources as records of their patients: one at a time, or those of a transaction or a batch.
 
-The node classifies each one by its content. It recognises resources that it already has, and their corrections.
+The gateway validates a resource, finds its patient, and uploads it. The node decides whether it is a new record, a
+correction or a duplicate, and registers it on the ledger. The gateway responds only after that commit. A client may
+repeat any request, because the node recognises what it already has. See docs/spec/gateway.md, "Add records".
+
+A ``draft`` is a resource that is ready for upload, and ``made`` is what the node did with it. Its ``answer``
+``different`` means a new record. A *question* (``record.unclear``) means that the node cannot tell which record is
+meant. ``UploadResult.transaction`` is a transaction on the ledger, not a FHIR transaction.
+
+A FHIR transaction takes these steps. A batch takes them for each entry by itself.
+
+1. Each Binary and Medication (a *part*) is inserted into the resources that refer to it (its *wholes*).
+2. People and places become no records. Patients are resolved to DIDs, because Patient/17 is another person at another
+   hospital. References to the others keep a name and an identifier.
+3. The records are sorted so that each follows those that it refers to, and cut into *groups*: one patient, at most 50
+   records, and a limited size. One group is one request to the node.
+4. If there are several groups, the node first sees the deduplication keys of all entries of a patient. It returns a
+   *pairing* for each, so that the cut does not change its decisions. Then the groups get a dry run, so that a refusal
+   comes before anything is stored. Only a resource that is larger than a group has none.
+5. The groups are uploaded in order. A reference within a group is ``urn:caretrace:entry:N``, which the node replaces. A
+   reference to an earlier group already names the record.
+
+Example: a transaction has a Patient, a DiagnosticReport and its 60 Observations. The first group has 50 Observations,
+and the second the other 10 and the report. If the second upload fails, the first stays, and the client sends the whole
+Bundle again.
 """
 
 import re

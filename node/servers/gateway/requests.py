@@ -1,7 +1,19 @@
 """What the gateway's handlers share to read a FHIR request and to write its response.
 
-``FhirRequest`` is one request with its caller. The sections before it read and write resources, rewrite their
-references for a reader, and apply search parameters.
+``FhirRequest`` is one request with its caller, and sends requests to the node with that caller's token. A ``Resource``
+is plain parsed JSON, and a ``kind`` is a FHIR resource type. The sections before ``FhirRequest`` keep these rules:
+
+* JSON keeps its meaning. Numbers keep their digits, because 7.10 is more precise than 7.1. An object with a duplicate
+  key is refused, because parsers disagree on which value counts.
+* A stored resource refers to other records by a URN with their id, and to everything else as its sender did.
+  ``ReferenceRewriter`` turns the first into this server's addresses. A relative reference of another hospital becomes
+  an identifier, so that no client resolves it here.
+* A search parameter that is not supported is refused, because a client would take the unfiltered result for a filtered
+  one. Only ``_elements`` and ``_totalMethod`` are ignored: they select no resources.
+
+Example: a result from the hospital north has the performer ``Practitioner/17``. A reader at south gets no
+``reference``, but the identifier ``Practitioner/17`` of the system ``urn:caretrace:member:north``. South's Practitioner
+17 is somebody else.
 """
 
 import json

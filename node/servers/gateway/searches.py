@@ -1,7 +1,26 @@
 """Searches a patient's records for callers who may read them, and lists records as DocumentReferences.
 
-The node names the permitted records in order, and the gateway reads and checks them. Each page continues after the
-position of a record, in the chart as the first page saw it. So neither new records nor corrections shift it.
+The ledger does not know what a record says. So the node names *candidates*: records that the caller may read, and that
+may match. The gateway reads (*opens*) them, and applies the search's filters. Each read is an entry in the patient's
+trail, and may use up a read of a consent with limits (``is_counted``). So a search asks for candidates in rounds, and
+stops when the page is full, or after ten seconds.
+
+* Results are in the order of their *rank*: a position that comes from the sort date, and the record's id. If a
+  custodian has not sorted its candidates, only their content tells their rank. A match beyond the last sorted candidate
+  is left for a later page, because an unread record may come before it.
+* The link to the next page has a rank, and the ledger's height at the first page. In that *snapshot*, neither new
+  records nor corrections shift the pages. After an hour the link continues in the newest records, and says so.
+* A record that cannot be read is a *gap*, which the Bundle reports. The few exceptions are in
+  ``may_omit_refused_record``: for example, a gap must not reveal what the patient has excluded. If nothing at all could
+  be read, the search can fail instead, because an empty Bundle would say "there is nothing".
+* A *poll* is a search with a lower bound on ``_lastUpdated``. Its client keeps copies, so it also gets withdrawn
+  records, as *stubs* without their content.
+* Every record has a DocumentReference, made from its entry on the ledger. Only *letters* (written documents) are opened
+  for that list, to get their title and type.
+
+Example: a search for Observations has ``code=718-7&_count=2``. The first round opens two candidates, and one has the
+code. The second round opens a larger group, and finds three more. The page has the first two matches, and its link
+continues after the rank of the second. See docs/spec/gateway.md, "Search".
 """
 
 import re

@@ -1,7 +1,23 @@
 """Serves the web pages to staff who log in at the hospital, and forwards their requests to the node.
 
-The gateway keeps a person's tokens in memory, and the browser has only a cookie. The node decides what each request
-may do. A session ends when its person signs out or is idle, or when the provider no longer renews the token.
+The *provider* is the hospital's OpenID Connect server, and ``client`` is the pages' registration there. The gateway
+keeps a person's tokens in a *session* in memory, and the browser has only a cookie. So no script can steal a token, and
+a restart ends all sessions. The node decides what each request may do.
+
+An *attempt* is a login that has not finished. ``/login`` puts it into a cookie and redirects to the provider. When the
+browser returns, its ``state`` must fit that cookie. The gateway redeems the code, asks the node who the person is, and
+begins the session.
+
+* A request is forwarded only if it has the header ``caretrace-person``, and that names the session's person. Other
+  sites cannot send the header, and an old tab cannot act for somebody who has logged in since.
+* Only ``POST /session`` counts as activity, because pages also poll. A session ends when its person signs out or is
+  idle, after 14 hours, or when the provider no longer renews the token. A provider that is down does not end it.
+* A link from the EHR may name a user, to reuse their login at the provider. After a sign-out, that login is not reused:
+  the next person at the PC could type the same link. This does not apply if the page has only ``locked`` itself for
+  being idle.
+
+Example: a page sends three requests with an expired access token, and the node answers 401 to each. The first renews
+the tokens while the others wait, because a refresh token may work only once. Then all three are sent again.
 """
 
 import logging

@@ -1,7 +1,19 @@
 """Sends requests to the node's token socket, with the token of the gateway's caller.
 
-The node checks each token. If it is busy, the gateway waits and retries: an EHR may send thirty requests at once, but
-the node answers only eight of one person at a time.
+The *token socket* is the Unix socket on which the node answers its gateway. Unlike on the operator's socket, the node
+checks a token there, and permits only what its holder may do.
+
+* An EHR may send thirty requests at once, but the node answers only eight of one person at a time. So the requests of
+  each token wait for their *turn* here, and are repeated while the node answers 429, for up to a minute.
+* Nothing else is repeated, because the node may already have acted. If it is down or hangs, the client gets 503.
+* A request has no total time limit, because a large record takes long. Only silence counts. After five seconds of it,
+  the gateway asks ``/livez`` on another connection. It waits on while the node answers that, for up to a minute.
+* An idle connection is reused for five seconds. The node closes it after ten, so a request does not meet that close.
+* ``old_responses`` counts the responses in which the node said that it may be behind. ``app`` compares the count before
+  and after a FHIR request, to pass that warning on.
+
+Example: the node is silent for 20 seconds while it stores a large scan, but answers ``/livez``. The upload succeeds. If
+its process hangs instead, the request fails with ``node.timeout`` after about eight seconds.
 """
 
 import math

@@ -1,6 +1,22 @@
 """The operations that read across resource types: ``$everything``, ``$docref`` and ``$summary``.
 
-They are made of searches, so the same consents, exclusions, gaps and audit entries apply.
+They are made of searches (``searches``), so the same consents, exclusions, gaps and audit entries apply. A *scan* is
+one search in one chart, and the subclasses here change which candidates it asks for or opens. A token that lacks the
+scope for a returned type is refused, because a part would look like the whole. Only a summary's stays and narratives
+are optional.
+
+``$everything`` and ``$docref`` go through the list of all records, and keep the current ones of the wanted types. A
+record that is no R4 resource, such as a PDF, appears as its DocumentReference.
+
+``$summary`` runs one search for each type, and ``node.formats.summary`` builds the sections:
+
+* Allergies, alerts, medicines and problems are searched first. If a consent limits the number of reads, they get them.
+* Only the newest 50 Observations, reports and Encounters are read, and the section says so if there are more.
+* *Narratives* are the senders' own texts of their sections. They never use up a read of a consent with limits.
+* Gaps form the first section, "Missing information". Each section that may be incomplete says so too.
+
+Example: a patient in intensive care has 300 vital signs since her last blood test. They fill the page of Observations.
+So a second search reads the newest 50 laboratory results, and the summary has both.
 """
 
 from collections.abc import Collection, Mapping
