@@ -1,4 +1,23 @@
-"""The routes about accesses: reading records with a permit, and the lists of who has asked to read."""
+"""The routes about accesses: reading records with a permit, and the lists of who has asked to read.
+
+A reader first asks the ledger, with a signed transaction. If the ledger agrees, it creates a *permit* for each record,
+which the code calls an ``access`` (``a-…``). The reader's node then asks the record's *custodian*, the member that
+stores it. The custodian checks the permit, records on the ledger that it has *served* it, and releases the record's
+key.
+
+* The key is wrapped (``sealed``) for the reader, and the content is ciphertext. This node only relays both.
+* ``read`` does all steps for several records in one request. Sending the same envelope again gives the same permits, so
+  a client can retry. One refused record does not fail the others: it is listed in ``refused``.
+* A study gets a *view*, a de-identified copy that the custodian builds, unless it may have the record with names.
+* A ciphertext is streamed in chunks. If the custodian fails after the first, the status has already been sent, so the
+  response is cut short. The client continues with a ``Range`` header.
+
+The list of accesses is the requests to read in a trail, each with its result. To *fold* is to combine repeated entries.
+That happens within a page, so ``folded_by`` tells clients how to combine those of different pages.
+
+Example: a physician asks for three records, and the patient has excluded one. The response has two ``reads`` with their
+keys, and one entry in ``refused``. The patient's trail shows all three.
+"""
 
 import logging
 import re

@@ -1,4 +1,28 @@
-"""The routes of the hospital's access log: its systems add entries, and patients see them beside their trail."""
+"""The routes of the hospital's access log: its systems add entries, and patients see them beside their trail.
+
+The *trail* is the accesses on the ledger. An *access log* stays at one hospital. It has what the hospital's own systems
+(*sources*) report, and *repeats*: further releases of a record's key under one ledger entry. A patient's *access
+history* joins the trails and logs of all her charts. In names, a ``look`` is an access event, a ``line`` a log entry, a
+``number`` an MRN, and a ``seal`` the hourly checkpoint of a log. docs/spec/access-log.md has the formats.
+
+Adding entries:
+
+* The log recognises events that it already has. So after a failed disk, the sender just sends the same events again.
+* A transaction Bundle is first ingested without storing, so that one refused event stops all of them.
+
+Reading an access history:
+
+* Another hospital opens its log only for a *pass*: a short-lived text that the patient or her delegate has signed. Only
+  her own pass also opens the logs of her *matches*, the charts without a key that hospitals regard as hers.
+* Each log that may have entries gets a ``LogCoverage``, also if it was not asked or did not answer. A missing log must
+  never look like "nobody has read your chart".
+* A delegate from whom records are hidden gets only a filtered trail. Log entries have free text, which cannot be
+  filtered by record.
+* The cursor is a time, because that is all the trails and logs share. A page never splits one millisecond.
+
+Example: with ``limit=2``, the trail gives entries of 10:00 and 9:00 and has more. A log gives one of 8:00. The page has
+the first two, and ``next`` is 9:00. The log's entry waits, because the trail may still have one of 8:30.
+"""
 
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -1,4 +1,16 @@
-"""The HTTP applications of a node: for its operator on the Unix socket, and for people over the network."""
+"""The HTTP applications of a node: for its operator on the Unix socket, and for people over the network.
+
+Both have the same routes, and differ mainly in their authenticator. The operator may use every route. People sign their
+requests, and may use only the routes whose declaration admits them (``routes``). The token socket puts a third
+authenticator in front of these routes. A separate, small app has only health checks and metrics.
+
+A *route group* is a class whose methods declare routes. To add one, list it in ``ROUTE_GROUPS``. The app does not start
+if it has a route without a declaration. If the supply chain (``trade``) is unavailable, only its routes fail.
+
+The middleware that is added last runs first. So a request passes the limit on requests, the files of the web pages, the
+mark of a node that may be behind, the compression of lists (only for people), and the access control, in this order.
+The access control must be inside the compression, because it reads responses to log the patients in them.
+"""
 
 import re
 from collections.abc import Awaitable, Callable, Sequence

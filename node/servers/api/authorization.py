@@ -1,8 +1,27 @@
 """Decides who may request what. Each route names its rule and its view in its declaration (``routes``).
 
-* The rules limit patients and practitioners to data that concerns them. The first line of a rule's docstring goes into
-  docs/security/access.md. ``StaffNameLookupPolicy`` says whose names they may learn.
-* ``enforce_view_policy`` limits a member's service clients and staff to what concerns that member.
+There are two separate limits, for two kinds of clients:
+
+* A *caller* is a patient or practitioner with a DID, who has signed the request or logged in. The route's *rule*, such
+  as ``allow_chart_readers``, decides about the whole request. Its ``AuthorizationContext`` is in ``scope["asked"]``.
+  The first line of a rule's docstring is public text: it goes into docs/reference/routes.md.
+* A *viewer* is a member's staff or service client, who may see only what concerns that member. The route's *view* says
+  how: ``enforce_view_policy`` refuses the request, or leaves the viewer in ``scope["viewer"]`` for the route to filter
+  by.
+
+The operator is neither, and sees everything. So None from ``caller_did`` or ``viewer_of`` only means that this one
+limit does not apply. A route that both kinds may use must apply both.
+
+* A rule that returns True for everybody names the reason: the route filters, or checks a signature in the body.
+* Most rules allow a request for an object that does not exist, so that the route can answer 404. A viewer gets the same
+  404 for an object that does not concern them, so that they cannot probe for ids.
+* A rule opens a route, not a record's content. The ledger decides about that, and the record's custodian checks it
+  again.
+* ``StaffNameLookupPolicy`` says whose names a caller may learn, so that nobody can collect a hospital's staff list.
+
+Example: a physician has a consent for a patient's laboratory results. ``allow_chart_readers`` lets her request the list
+of records, and ``record_visibility_filter`` then leaves out all other categories. docs/security/access.md says who sees
+what.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence

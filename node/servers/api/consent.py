@@ -1,4 +1,22 @@
-"""The routes about consents: lists, checks, drafts, care teams, rules by label, and requests for a consent."""
+"""The routes about consents: lists, checks, drafts, care teams, rules by label, and requests for a consent.
+
+None of them writes a consent: that is a transaction, which the patient signs. A *consent* permits reads. An *exclusion*
+forbids them, whatever the consents say. Both are in one table, and consist of *provisions*, as in FHIR.
+
+* A *check* predicts whether a read would be permitted, without a transaction. For one record, it adds to the ledger's
+  decision what this member knows: the record's other labels and days, a hold, a guardian's limits, and a delayed
+  release. Only the patient's side learns which provision decides, because the reason can reveal an exclusion.
+* A *draft* is a consent or an exclusion that is not signed yet. Trying it replays the past requests against a simulated
+  state that has it, so the patient sees what it would change.
+* A *label* marks a sensitive topic, such as HIV. On the ledger it is a *tag*: a keyed hash, which shows that two labels
+  are equal but not what they mean. The patient's hospital (the ``keeper``) writes the tags of her rules. Other nodes
+  relay that request encrypted, so they do not learn the topic.
+* A delegate from whom the patient hides something gets filtered lists. Tags, trials of drafts and the list of sensitive
+  records cannot be filtered, so that delegate is refused them.
+
+Example: a patient has a consent for all physicians, and has excluded her neighbour, who is one. His check of her record
+gets a plain denial. Her own check about him, with ``as``, also says that the exclusion decides.
+"""
 
 from functools import partial
 from itertools import islice

@@ -1,7 +1,23 @@
 """Shows the ledger as a read-only HL7 FHIR R4 server: trails as AuditEvents, and consents as Consents.
 
 Audit systems can query it like an audit record repository (IHE ITI-81, Retrieve ATNA Audit Event), with the filters
-that ``node.formats.fhir.search`` supports. A short or empty page can still have a next page.
+that ``node.formats.fhir.search`` supports. The gateway gets its AuditEvents and signed Consents here too.
+
+Such a system polls for what is new, so a published event must never change. But a read's trail entry (a ``line``) does:
+it is in the block of its *permit*, and is served later, or never. So a read is *recorded* only when it was served, or
+when its permit has expired. It appears from then on, and with that time. From this follows:
+
+* An event may be up to ``permit_s`` later than its block. So a search for a period starts that much earlier in the
+  ledger, and a sorted search holds entries back until no earlier one can follow.
+* The link to the next page gets an upper bound on ``date``. So later pages have nothing newer than the first, and a
+  poll from the newest event on misses nothing.
+
+An unsorted page also ends after 1,000 entries were examined, so a short or empty page can still have a next page. The
+tags of a Bundle say why it may lack results: it is filtered for one member, a reopening may have dropped blocks, or the
+node may be behind.
+
+Example: a permit is committed at 10:00 and served at 10:03. A search at 10:01 does not show it. A later search with
+``date=ge…10:01`` starts at 9:51 if permits last ten minutes, and finds it as recorded at 10:03.
 """
 
 import re

@@ -1,4 +1,24 @@
-"""The routes about the ledger itself: submit transactions, fetch receipts, read blocks and state, and verify it all."""
+"""The routes about the ledger itself: submit transactions, fetch receipts, read blocks and state, and verify it all.
+
+A client submits *envelopes*, which are signed transactions, and gets 202 with their ids. That is not a commit. It then
+asks for each transaction or its *receipt*, the proof of its outcome, and may wait up to a minute. To *sponsor* a
+transaction is to add the member's signature as the last one, such as for a patient's registration.
+
+* The ledger cannot know a hospital's private data, such as a frozen chart or an identity check at the desk. So these
+  routes check it before they accept an erasure, or release the member's signature.
+* A transaction that the viewer may not see is treated like one that is not committed. A delegate may get only some of
+  its events. A receipt cannot be filtered, so a caller gets all of it or none.
+* A node that lacks its oldest blocks cannot say that a transaction does not exist. ``check_history`` raises instead.
+* A wait ends early if the transaction was dropped. For a read or an emergency it also ends once the quorum is lost, so
+  that the clinician learns that at once.
+* A large batch is refused while the node is overloaded, so that imports do not delay people.
+
+The ``_tell`` methods write streamed responses. The block stream reads each block from the ledger, so a slow subscriber
+needs no queue and misses nothing. A verification runs in a thread, and ends when its client disconnects.
+
+Example: a client submits a revocation, and asks for its receipt with ``wait=60``. It gets the receipt at the commit,
+409 if the transaction expires and is dropped, or else 504 ``tx.not_committed``. After a 504 it may still be committed.
+"""
 
 import re
 from collections.abc import Callable

@@ -1,4 +1,23 @@
-"""The routes about messages: patients send requests and read answers and notices, and officers write these."""
+"""The routes about messages: patients send requests and read answers and notices, and officers write these.
+
+A *request* is a patient's complaint, or her wish for a correction or an erasure. A *notice* comes from a hospital
+unasked, such as for a recall. Each hospital stores its own messages, off the ledger, so that their texts can be erased.
+A patient uses one node, which reaches the other hospitals for her. It relays the details encrypted (``sealed``), and
+shows them her signed *pass*. docs/spec/messages.md has the formats.
+
+* A hospital *announces* to a reader's own hospital that it has messages for them. So that node asks only the hospitals
+  that have announced some. Any other node has to ask all members. Those that do not respond are listed in
+  ``unanswered``, so that silence does not look like "no messages".
+* A correction is also requested on the ledger, and the command line sends only that transaction. So the officer's list
+  first creates a message for each open correction that has none. Its id is the start of the transaction's id.
+* A request is answered once. Repeating the same answer, or the same notice, changes nothing.
+* A correction that the officer has agreed to stays in the list until the record's new version arrives.
+* A declined correction is also refused on the ledger. Text there cannot be erased, so the reason goes there only if the
+  request's text is there too.
+
+Example: a patient of north asks south, on north's pages, to correct a result. South's officer declines it. The ledger
+gets a refusal that only points to her messages, south announces the answer to north, and north fetches it for her.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterable

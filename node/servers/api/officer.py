@@ -1,6 +1,25 @@
-"""The privacy officer's routes. Each lookup is written to the hospital's access log before the response is sent.
+"""The privacy officer's routes: complaints, privacy cases, signed reviews, breach reports, and marks on the log.
 
-Names travel in request bodies, because URLs may be logged.
+A lookup that shows patients is itself written to the hospital's access log before the response is sent. Such an entry
+is a ``note``. Patients' names travel in request bodies, because URLs may be logged. docs/spec/cases.md says what makes
+an access suspicious.
+
+An *account* is a user in a log. A ``visit`` is all that one account did with one patient's data on one day, not a
+patient's stay. A ``look`` is a visit with the reasons that make it unusual, and a *case* groups the looks of one
+suspicion. A ``finding`` is the officer's verdict on a look. A ``seal`` is a checkpoint of the log.
+
+A review is signed for a list that the officer has seen:
+
+* Showing a list logs its *scope*, and ``list_id`` names that log entry. The review takes its scope from there, so the
+  client cannot claim to have reviewed something else.
+* A list without a period is *pending*: it begins after the checkpoint of the last review of a pending list. So it also
+  has old accesses that were delivered late. The first one covers seven days.
+* A review of a period, or one with ``keep_open``, stores verdicts but does not move that beginning.
+* Officers cannot judge their own accesses, or mark them as mistaken. They cannot close a list with an access of their
+  own until a deputy has judged it.
+
+Example: Monday's review covers the log up to checkpoint 100. On Tuesday the EHR delivers an access of last month, which
+enters checkpoint 125. The next pending list begins after 100, so it checks that access too.
 """
 
 import copy

@@ -1,4 +1,28 @@
-"""The routes of this hospital's patient index: MRNs (``numbers`` in paths and JSON) and demographics."""
+"""The routes of this hospital's patient index: MRNs (``numbers`` in paths and JSON) and demographics.
+
+The ledger knows a chart only by its DID. The hospital's index links its MRNs (``SYSTEM|VALUE``) to DIDs, and stores
+names and birth dates. These routes compare deliveries with the index, move an MRN that was linked to the wrong patient,
+and store, find and forget names. docs/spec/identity.md has the rules of matching.
+
+An *unclaimed* chart was registered without a key of the patient. A *shown* DID or code is the one that she presents at
+the desk. An MRN is *held* while the EHR seems to describe another person under it. A *merge* joins two charts of this
+hospital, and a *match* says that two charts are one person's.
+
+* Data that conflicts with the known name or birth date is refused with ``patient.unconfirmed``, because it may be about
+  somebody else. A person overrides that with ``same_person``.
+* Another patient's MRN is refused with ``patient.another``. Only a confirmed delivery may replace a link that nobody
+  has confirmed. Moving an MRN is a separate request, which also moves the records that came with it.
+* If the MRN has an unclaimed chart and the patient shows her own DID, the two charts may be matched instead. The MRN
+  then stays with the unclaimed chart.
+* A search, and a look-up with a token, are written to the search log before the response. If that log fails, only a
+  clinician who may read the chart still gets the result of a look-up, because care must not stop.
+
+``request.scope["asked"]`` is the ``AuthorizationContext`` of a patient or practitioner. The operator, the desk and the
+privacy officer have none, so ``context is None`` means that they get the hospital's own view.
+
+Example: MRN 4711 is known as Anna Berg, born 1951-02-09. A file that names Maria Berg under 4711 gets 409
+``patient.unconfirmed``. Once somebody has checked that it is the same person, it is sent with ``same_person``.
+"""
 
 import logging
 from collections.abc import Iterator, Sequence

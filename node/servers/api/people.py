@@ -3,6 +3,21 @@
 ``PeopleRoutes`` shows a person, and the patients of a practitioner or a delegate. ``GuardianAndChartClaimRoutes``
 attests a guardian. ``KeyRecoveryRoutes`` and ``KeyBackupRoutes`` help patients to get their key back.
 ``StaffListRoutes`` gives practitioners their names. Patients' names and MRNs are in ``patient_index``.
+
+* A person keeps their DID when their key changes, and the later key also finds them (``speaker``).
+* The ledger has no names. Each member names its practitioners in its *staff list*, and only the enrolling member's list
+  counts. A caller gets the names of people whom they deal with, and a few more a day when ``choosing`` one for a
+  consent.
+* A caller who is not close to a patient gets at most her keys and hospitals, which they need to encrypt for her.
+* A *link* is a patient's statement that another DID is hers too. It is encrypted, so a member knows ``other`` only if
+  she has told it.
+* A guardian's appointment, and the claim of an unclaimed chart, give somebody control of a chart. So two members sign
+  them: the first *attests* here, and the second sponsors the transaction (``ledger``).
+* A *key box* is a patient's encrypted key, which is found by a secret lookup id (``place``). Fetching one needs no
+  signature, because she has no key yet on that device.
+
+Example: a patient types a physician's code into a new consent. Her page asks with ``choosing=true``, and shows the name
+before she signs. For the 21st stranger of that day, it gets ``name_withheld`` instead.
 """
 
 from collections.abc import Iterator

@@ -1,4 +1,27 @@
-"""The routes of the pages for pharmacists: the counter, receiving, and the work on recalls."""
+"""The routes of the pages for pharmacists: the counter, receiving, and the work on recalls.
+
+At the *counter*, a pharmacist scans a pack and gets a *verdict*. Then they ``give`` (dispense) it to a patient or a
+ward, or ``undo`` that. A *handover* is this node's record of one dispensing. ``trade`` is the node's supply chain
+components, and a ``way`` is a pack's chain of custody.
+
+``give`` has three special forms:
+
+* ``unchecked``: the node is disconnected. It stores the handover, and reports it to the ledger later.
+* ``unverified``: the manufacturer is no member, so the ledger cannot know the pack. Only this node records it.
+* ``part``: a patient gets some of a pack's contents. That is no transaction, and the pack stays where it is.
+
+The rules:
+
+* A scan that is refused still gets a verdict, with the refusal's code in ``fault``, so the page always has a result.
+* Dispensing a pack of the ledger computes its verdict again, because a recall may have come since the scan. Dispensing
+  or undoing a container covers its contents.
+* An undo is refused for an implant, and for a pack that a ward has passed on. It would hide the patient from recalls.
+* A pack without a serial number is known only by its lot. The node picks a unit of that lot, and the response's
+  ``handover`` names it from then on.
+
+Example: two packs of one lot have no serial numbers, so their scans are equal. Each ``give`` takes another unit, and
+returns another ``handover``. To undo the second, the page sends the GTIN, the lot and the second ``handover``.
+"""
 
 import logging
 from collections.abc import Awaitable, Callable

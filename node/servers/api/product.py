@@ -3,6 +3,19 @@
 ``ProductRoutes`` has this member's operations (``acts`` in paths), verification, history and stock. ``ImplantRoutes``
 tracks implanted devices, so that recalls reach them. ``product_operations`` runs the operations, ``scanning`` reads and
 verifies barcodes, and ``pharmacy`` serves the pages for pharmacists.
+
+A verification states its result three times, for different clients. ``answer`` is the full result, which also considers
+what this node knows, such as whether the pack is here and whether the node is up to date. ``verdict`` is the ledger's
+view, changed only where ``genuine`` would mislead. ``data`` is the result in GS1's Lightweight Messaging Standard.
+
+* An *insider* is this member's operator or practitioner. Only for insiders is the pack assumed to be *in hand*, so that
+  it should be in this member's stock. Only they learn its holder and history, which show who trades with whom.
+* A request with ``corrUUID`` is a trading partner's GS1 message. If the node cannot know the result, it refuses such a
+  request, because the partner would take "not verified" for a counterfeit.
+
+Example: a pack is in use, but in another member's stock. A patient who checks it gets the ``answer`` ``number-genuine``
+and the ``verdict`` ``genuine``. This member's pharmacist gets ``not-here`` for both, because the pack in their hand may
+be a copy.
 """
 
 from functools import partial, reduce

@@ -1,4 +1,24 @@
-"""Runs the supply chain operations that ``caretrace.operations.goods`` declares."""
+"""Runs the supply chain operations that ``caretrace.operations.goods`` declares.
+
+``submit_operation`` has a handler for each kind of operation. It turns what the user has named into packs, and lets the
+node's supply chain components (``trade``) submit the transactions. It returns them, usually before their commit.
+Requests come through ``recipient_operations``, which handles those that also say who has an item.
+
+Goods are named in three ways: by serial numbers, as a ``quantity`` of a lot, or as containers by their SSCC (here
+``labels``). A *case* is a pack with its own serial number that contains other packs. A *holding* is goods that the
+ledger keeps together, such as a shipment. Packs without serial numbers get placeholders, so the node can pick any of
+them.
+
+* An operation on a case usually covers its contents. One unusable pack stops the dispensing of its whole case, before
+  any transaction is sent.
+* A quantity of a recalled lot with serial numbers must be the whole unpacked stock. Otherwise the node would have to
+  guess which of the recalled packs are meant.
+* A recall or a quarantine is urgent. So a *misprint*, a pack that is not on the ledger as named, does not stop it. The
+  other packs are stopped first, and the error then names the misprints.
+
+Example: a recall names 100 serial numbers, and one has a typing error. The node recalls 99 packs, waits for the commit,
+and then answers "1 of 100 packs are not on the ledger as named", with that number.
+"""
 
 from collections.abc import Awaitable, Callable
 from functools import singledispatch

@@ -1,5 +1,26 @@
 """The routes that list a patient's records, summarise them by category, and release delayed records.
 
+A list has the ledger's data about records, never their content. But that a record exists already tells something. So
+each list passes through a ``RecordFilter``, which depends on who asks:
+
+* The patient and her delegates get the whole list, except for what is hidden from a delegate. On the node's socket,
+  where requests are not signed, a *pass* that she has signed shows that she asks.
+* A practitioner (``reader``) gets what they may read. The ledger's consents do not settle that, because only a record's
+  custodian knows all its labels and days. ``listing`` asks the custodians what they would withhold.
+* The operator gets the ledger's list, or with ``for_reader`` one that is narrowed for a practitioner.
+
+The rules:
+
+* A list for anybody but the patient or her delegate is logged for her. So is a practitioner's attempt on a chart that
+  they may not read.
+* A list must not look complete if it is not. ``incomplete`` has its *gaps*, such as a hospital that has not copied
+  everything from its EHR. Clients take them from the first page, so that also has those of the later pages.
+* Pages must not reveal hidden records. There is a ``next`` only if a visible record follows, and ``before`` must name a
+  visible one.
+
+Example: a chart has 12 records, and the patient keeps the two oldest from a physician. With ``limit=10``, the physician
+gets ten records, no gap and no ``next``.
+
 Related routes are in ``record_ingest``, ``record_corrections``, ``record_erasure`` and ``record_review``.
 """
 

@@ -1,4 +1,27 @@
-"""The routes that ingest records. They parse the request, and ``node.hospital.records`` stores the content."""
+"""The routes that ingest records. They parse the request, and ``node.hospital.records`` stores the content.
+
+``POST /v1/records`` has four forms:
+
+* A plain upload is a new record.
+* With ``amends``, it is the next version of the record that the sender names.
+* With ``once``, the node compares it with the patient's records, and decides whether it is new, a correction or a
+  duplicate. That decision is the ``answer``. Conditions such as ``put``, and the category ``auto``, imply ``once``.
+* With ``several``, the body has up to 50 contents, each as with ``once``. A larger file first gets its *pairings*: what
+  the whole file tells about each resource. So cutting it into requests does not change the decisions.
+
+202 means that a transaction was submitted, and not yet that the ledger has registered the record. 200 means that there
+is none, such as for a duplicate. ``about`` is a record's metadata: patient, categories, labels and days. A ``system``
+is the software that sent it, within which its ids are unique.
+
+A request with ``scope["login"]`` came with a token, and may do less than the operator. It cannot choose its system,
+remove labels, or add an erased record again, because a person must decide what weakens a patient's protection. Its
+C-CDA documents and HL7 v2 messages are converted only if it may also create each type of fact that a conversion can
+give.
+
+Example: a laboratory sends a result with ``once``, and gets 202 and ``different``. Its retry gets 200 and ``same``. A
+result with the same id and a corrected value gets 202 and ``corrected``. docs/spec/ingest.md has the rules of that
+decision.
+"""
 
 from collections.abc import Iterator, Sequence
 from contextlib import aclosing, contextmanager

@@ -1,10 +1,22 @@
 """Serves an ASGI app on listening sockets, and rejects the requests that the node cannot take.
 
-hypercorn 0.18 handles HTTP, in the node's nursery and with our own accept loop. Three things are different from its
-own worker: a client that stops reading does not delay the shutdown, the number of connections is limited, and an
-address in use gives one clear error.
+hypercorn 0.18 handles HTTP, in the node's nursery and with our own accept loop. Three things are different from its own
+worker: a client that stops reading does not delay the shutdown, the number of connections is limited, and an address in
+use gives one clear error. ``_Connection`` overrides private methods of hypercorn, so check it at each upgrade.
 
-A request is rejected if it exceeds ``RequestLimitMiddleware``, or if the node is out of service.
+Consensus runs on the same loop, so no client may take all of the node's time or memory. There are three limits:
+
+* Connections: at the limit, the one that was idle for longest makes room. So unused connections lock nobody out. Only
+  if all are busy does a new one get 429.
+* Requests: ``RequestLimitMiddleware`` refuses those above its limit with 429, and too many headers with 431.
+* Time: a connection is closed after 10 idle seconds, or if a write to its client blocks for 30.
+
+Closing a socket with unread data resets the connection, and the client may lose the response. So after an early
+refusal, the server reads and discards the rest of the request for a moment. Example: an upload is refused with 413
+after its headers. It frees its slot at once, and the client has two seconds to read the error while it still sends.
+
+A node is *out of service* while it fetches the ledger after a restore, or after its keys were replaced. It then answers
+503, except about itself and the network, because an old state would say that patients and records do not exist.
 """
 
 import errno

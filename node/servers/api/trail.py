@@ -1,4 +1,22 @@
-"""The routes that show the audit trail of a person, an object, a member or the whole network, page by page."""
+"""The routes that show the audit trail of a person, an object, a member or the whole network, page by page.
+
+A *trail* is the outcomes on the ledger that concern one subject, such as a patient, a record or a study. A ``line`` is
+one entry in it. ``node.ledger.views.trail`` finds the entries. This module cuts them into pages, and adds the actors'
+names, which are not on the ledger. ``access_log`` joins trails with the hospitals' own logs.
+
+* The cursor is a block's height. So a page never ends within a block, and may have more than ``limit`` entries.
+* An entry that is None counts towards the page but is not shown. That bounds the work for one request, so a short page
+  may still have a ``next``. An entry whose very existence the viewer must not learn is ``HIDDEN``. It is not even
+  counted, because short pages would reveal it.
+* A *proof* shows that no outcome is missing (docs/spec/trail.md), so it cannot be filtered. A delegate from whom
+  records are hidden gets no proof, and a filtered trail that says ``withheld``.
+* A *match* is a chart without a key that this hospital regards as the patient's. The ledger does not know that, so its
+  trail has routes of its own, which check the match themselves.
+* An entry shows the actor's role at that time, because a practitioner may since have been enrolled with another.
+
+Example: with ``limit=2``, block 7 has one entry and block 9 has three. The page has all four. If more follow, ``next``
+is 9, and the client sends it as ``after``.
+"""
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
