@@ -1,4 +1,25 @@
-"""Runs the operations that say who has an item. They make a transaction only if it leaves or enters the stock."""
+"""Runs the operations that say who has an item. They make a transaction only if it leaves or enters the stock.
+
+A recall must find everybody who got a product, but the ledger only knows that a pack has left the stock. So the node
+keeps a register of *items*: each is a pack or device with its *recipient*, a patient or a ward. A ``label`` is what is
+printed on it. An item with a ``commitment`` stands for a dispensing on the ledger. Operations that need no such
+decision go straight to ``product_operations``.
+
+Giving an item to a patient takes one of these ways:
+
+* The register already has it, such as for a ward, or for the wrong patient (``instead_of``). It is *passed on* from
+  that entry (its ``source``), without a transaction.
+* Its manufacturer is no member, so the ledger cannot know it. It is only recorded here. The user must say
+  ``unverified`` or ``past``, so that nobody takes that for a passed check.
+* With ``past``, the patient already has it. No verdict may refuse that, because a recalled pack is the very one that
+  must be recorded. The node then takes it out of the stock as far as the ledger agrees.
+* It is an implant whose serial number is unknown. Only its lot is recorded, because the node must not guess a unit.
+* With ``part``, she gets some of its contents, and the pack stays where it is.
+* Otherwise it is dispensed from the stock, with a transaction.
+
+Example: the pharmacy issues a pack to a ward, which is a transaction. The ward gives it to a patient, which changes
+only the register. An undo of that second step also needs no transaction, because the pack does not return to the stock.
+"""
 
 import logging
 
