@@ -1,4 +1,24 @@
-"""Shows transactions and audit trails: of a person, a record or the network, as far as they concern the viewer."""
+"""Shows transactions and audit trails: of a person, a record or the network, as far as they concern the viewer.
+
+The ledger stores no entries of a trail. It stores each transaction's *outcome*, a code with events, and an index from
+each *subject* (a DID or an id) to the outcomes about it. This module derives the entries, which the code calls lines
+(docs/spec/contracts/audit.md). ``cli/trail_lines.py`` derives them again from a patient's proof and compares the
+fields, so the two must agree.
+
+* An outcome about several records is split into *singles*, and each gives an entry.
+* A read is one entry. The later events that it was served and received are fields of the permit's entry.
+* The actor usually comes from the outcome's first event. For a refusal, it comes from the signed transaction.
+* If this node lacks blocks of the period, it raises ``HistoryIncompleteError``, because a shorter trail would look
+  complete.
+
+Every node has the whole ledger, but a hospital's staff may see only what concerns their hospital. So a ``LedgerViewer``
+must be among an entry's *parties*, as the section "Whom an entry concerns" defines them. Without a viewer, nothing is
+hidden.
+
+Example: a physician of south requests two records of north's patient in one transaction. North holds one, and east the
+other. The patient's trail has two entries, each with ``together`` 2. North and south see both, and east sees only the
+entry of its record.
+"""
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
