@@ -1,6 +1,24 @@
 """Verifies a hospital's access log against its checkpoints, and shows it to a patient beside the audit trail.
 
-In JSON and in text for patients, a checkpoint is a "seal", an entry a "line", and an access event a "look".
+The ledger has only the accesses through CareTrace. Each hospital's log has those in its own systems, and *repeated
+openings*: further reads with a permit that was already served. The hospital puts a Merkle root of its new entries on
+the ledger each hour (docs/spec/access-log.md).
+
+In JSON and in text for patients, such a checkpoint is a "seal", an entry a "line", and an access event a "look". An
+entry is *waiting* until a checkpoint has it. A *closing* checkpoint, made once a day, also proves which checkpoint has
+the patient's newest entries. So only up to the time in ``closed`` is it proved that none is missing. A *pass* is the
+signature of the patient or a delegate, which lets the node ask other hospitals.
+
+* A hospital has one log for each id of a patient, such as a DID and an MRN. Each is verified by itself, and the
+  earliest ``closed`` of those in use counts.
+* Verification replaces the entries that the node has listed by those of the proofs. So the report also shows an entry
+  that the list left out. A listed entry that its checkpoint does not contain is an error.
+* The report says which logs it covers, and what was not checked. Otherwise an empty list would read as "nobody has
+  looked".
+
+Example: A nurse at north opens Pia's chart in the EHR at 9:10. Once north's log has the entry, Pia sees it as not
+sealed yet. After the next checkpoint, ``--prove`` shows that it is unchanged. After the next closing checkpoint, north
+can no longer leave it out unnoticed.
 """
 
 from collections import Counter

@@ -1,4 +1,22 @@
-"""Writes what a consent or an exclusion does: as a sentence, as a row of ``consent list``, and as a tree."""
+"""Writes what a consent or an exclusion does: as a sentence, as a row of ``consent list``, and as a tree.
+
+A rule is a tree of *provisions*. The *root* says whom and what it is about, and a provision within another makes an
+exception. Of those that match a request, the deepest decides, and at equal depth a denial.
+
+A row and a sentence have one line, so they flatten the tree. Each provision below the root becomes a *clause*, with the
+conditions of all provisions between it and the root. Clauses are sorted so that the last one that matches decides.
+Their first word says what they do:
+
+* "not" takes something out of the rule: a denial in a consent, or a permit in an exclusion.
+* "only" names the first thing that the rule applies to, where the root itself has the opposite effect.
+* "but" puts something back after a "not", and "and" adds to the clause before it.
+
+A consent such as "nobody but west" is shown as one to west, where that means the same. A *tag* is a sensitivity label
+in the ledger's opaque form. The node names the labels that it knows, and the text says so if it cannot name them.
+
+Example: A consent permits south, denies genetics within that, and permits Ben within the denial. Its limits read "not
+genetics; but genetics, ben".
+"""
 
 import re
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,26 @@
 """Resends the outbox's transactions until the ledger has decided on them, and describes them to the user.
 
-A transaction must take effect only once. So an exclusion or a grant is signed again only if the first can never be
-committed: the node has a block that is later than its expiry, and does not have the transaction.
+The outbox is a folder in the wallet (docs/spec/wallet.md). An entry is "waiting", "done" or "failed", and
+``entry.call`` is its payload. It is *late* once the user was told that it is not yet in force. A *restriction*
+(``is_lasting``), such as a revocation or an exclusion, does no harm if it is committed days later. So an expired
+restriction is signed again unasked. Anything else is signed again only if the user *insists*, because they may have
+changed their mind.
+
+A transaction must take effect only once, but "not found" proves little: the node may be behind, or lack old blocks.
+That is enough for a revocation, because the ledger refuses a second one. A second grant or exclusion would count. So
+these are signed again only after three checks, in this order:
+
+1. The first can no longer be committed: the node has a block that is later than its expiry, or its signer's key was
+   replaced.
+2. The node has no receipt of it.
+3. The state has no consent with the id that it would make. A node without old blocks knows that too.
+
+A block has its urgent transactions first, so the end of a delegation can *overtake* that delegation. The end is then
+signed once more.
+
+Example: Pia excludes south on Friday, while her node is down. On Monday the transaction has expired. Her next command
+makes the three checks, signs again, and reports "now in force". If her key needs a passphrase, it tells her to run
+``caretrace outbox send``.
 """
 
 import time

@@ -1,4 +1,23 @@
-"""The session of one command or operation: its node, its wallet, and the network that both must belong to."""
+"""The session of one command or operation: its node, its wallet, and the network that both must belong to.
+
+A wallet is *pinned* to a network: at its first use, it keeps that network's genesis file. Receipts are verified from
+this file, through the *chain of epochs*, which says how the validators have changed. A node of another network is
+refused, because it would truthfully answer that a consent does not exist.
+
+The *asker* is the person in whose name a request is made. A node on the network needs their signature on each request.
+A node on this machine needs none, but its access log should name them. So the session signs a header with the key that
+the command is *acting* with, if that needs no passphrase prompt. A person's *sponsor* is the member that pays for their
+transactions.
+
+* The status is fetched once, and a key is decrypted once. So a session must not outlive its command.
+* A restriction must be possible while the node is down. With ``signs_offline``, the node's status and the signer's
+  sponsor then come from the wallet's cache.
+* Once the node is marked as unreachable, ``require_node`` fails at once. So a command does not wait for one timeout
+  after another.
+
+Example: Pia revokes a consent while north is down. Its status cannot be fetched, so the session uses the one that her
+wallet has kept. That names the network and the protocol version, and she can sign the revocation for her outbox.
+"""
 
 import time
 from collections.abc import Callable

@@ -1,4 +1,21 @@
-"""``caretrace receipt``: small files that prove to anyone what happened, or what the ledger contains."""
+"""``caretrace receipt``: small files that prove to anyone what happened, or what the ledger contains.
+
+A verifier trusts only the network's genesis file. The *chain of epochs* leads from there to the validators who signed a
+later block (docs/spec/receipt.md). ``verify`` recognises five kinds of file by their content:
+
+* the receipt of a transaction, with its outcome. A valid receipt may also prove a refusal.
+* a state receipt: the value under a key after one block, or that there was none. It says nothing about later blocks.
+* the proof of one entry ("line") of a hospital's access log, up to its checkpoint ("seal") on the ledger.
+* the proof of a pack's status.
+* the certificate of an erasure.
+
+The other commands fetch the first three kinds, and verify each before they write it. ``verify`` asks a node only if the
+user names one, so an auditor can work offline. Without the epochs it cannot know whether a reopening of the ledger has
+dropped the block.
+
+Example: ``receipt state member north`` proves the value under the key ``member/north``. For consents and people, the
+key ends with the 32 bytes of the id instead.
+"""
 
 import os
 from collections.abc import Callable, Sequence

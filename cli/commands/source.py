@@ -1,4 +1,28 @@
-"""``caretrace source``: connects a hospital's EHR, shows what was not copied, and imports Bulk Data exports."""
+"""``caretrace source``: connects a hospital's EHR, shows what was not copied, and imports Bulk Data exports.
+
+"Source" means the EHR. The node copies charts from it by FHIR, and receives its HL7 v2 messages, the *feed*. The
+*inbox* has the messages that are not carried out yet. A *problem* is an entry of the EHR that was not ingested, or a
+refused message. A *gap* tells a chart's readers that something is missing.
+
+``key``, ``test`` and ``export`` work with the node's home, and need no running node. The last two ask the EHR
+themselves, so they leave entries in the home for the patients' access logs. ``export`` first tries that without
+patients, so that it downloads nothing that it cannot log.
+
+``import`` indexes the export's files in a temporary database, because one patient's resources are spread over all of
+them. Then it sends:
+
+1. for each patient, the Patient and an *inventory* of what the export has about them. The response has their
+   *standing*: whether they have a chart, were registered, or are left out.
+2. the resources of each patient who is not left out, in batches.
+3. the resources that the export reports as deleted.
+4. a report of what the export has covered.
+
+Only a *whole* export, unlike one of changes, shows that an earlier record is missing. The EHR may have deleted it, or
+failed to export it. So by default the record stays, and readers see a gap.
+
+Example: January's export had a Condition that February's lacks. The import counts it as missing. Importing again with
+``--missing withdraw`` withdraws it.
+"""
 
 import json
 import os

@@ -1,6 +1,22 @@
 """``caretrace audit``: who saw what, when, why and under which consent, and the proof that no entry is missing.
 
-``trail_forms`` writes a trail as a table, CSV or FHIR. ``caretrace.client.trail`` fetches and verifies it.
+A *trail* is the ledger's entries about a patient, a record or a practitioner. Hospitals' own access logs are not in it.
+``audit patient`` adds their access events (``--looks``) from ``cli.access_log``. ``caretrace.client.trail`` fetches and
+verifies a trail, and ``cli.trail_formats`` writes it. Only ``audit patient --prove`` verifies a trail; findings and
+disclosures rely on the node.
+
+A "read" entry is a *permit*, which is valid until a certain time. It is *served* once the record's custodian has
+released the key, and *received* once the reader has confirmed that. The reports draw two kinds of conclusion:
+
+* A *finding* is an entry that a privacy officer or an auditor should see, such as a permit that expired without being
+  served. Deadlines are compared with the ledger's time, so the user's clock cannot change a finding.
+* The *accounting of disclosures* (45 CFR 164.528) lists served reads, copies at other hospitals, and exports for
+  studies. It leaves out those that the rule exempts, and counts them by reason. The time of serving decides whether a
+  read is in the period. So the trail is fetched from before the period, for the permit, and up to now, for a late
+  review of an emergency.
+
+Example: Ben of south reads Pia's record at north in an emergency. That is treatment, so her accounting only counts it
+as exempt. If the review later finds the emergency unjustified, the accounting lists the read.
 """
 
 import json

@@ -1,4 +1,27 @@
-"""``caretrace members propose``, ``proposals`` and ``vote``: votes on admissions, roles and upgrades."""
+"""``caretrace members propose``, ``proposals`` and ``vote``: votes on admissions, roles and upgrades.
+
+A *proposal* names one *change*, such as a new member. It counts as its proposer's approval, and takes effect with the
+vote that completes the quorum. A member signs with its organisation's key or its officers' keys, which
+``cli.commands.members.transactions`` handles. A proposer withdraws by voting against its own proposal, from protocol
+version 8 on.
+
+The ledger decides whether a proposal is valid. A vote cannot be taken back, so these commands first check what the
+ledger cannot know:
+
+* A quorum of the new validators must be reachable. Otherwise the network would stop, and nobody could vote to undo the
+  change. This node may itself be cut off, so ``--force`` skips the check.
+* A new member's *card* has its public keys. At a terminal, the operator compares the card's words with that member
+  before signing, because a card could be replaced on its way.
+* Evidence must be against the member that the proposal is about. The ledger accepts any 32 bytes.
+* A member is *left behind* by an upgrade if its release does not support the new version. Proposers and voters are told
+  who that is.
+
+Where a proposal takes ``--if-needed``, every member can run the same script: the first proposes, the others vote, and a
+repeated run changes nothing.
+
+Example: Of five validators, west is down. Removing east would leave three of four, which is a quorum. If south is down
+too, the command refuses.
+"""
 
 import sys
 from collections.abc import Callable, Iterator

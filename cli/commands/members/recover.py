@@ -1,7 +1,26 @@
 """``caretrace members recover``: reopens a ledger on which fewer than a quorum can vote.
 
+An *epoch* is a run of blocks with one set of validators. The ledger itself normally decides on the next set, which it
+cannot do without a quorum. A *reopening* replaces that decision: it names the last block, and the validators and new
+keys of the next epoch (docs/spec/epochs.md). Stored names and output call it "recovery". Its *statement* is the digest
+that is signed.
+
 There are three steps, and each can be repeated: one member writes a draft, the organisations sign copies of it in any
-order, and each operator applies the signed file. The network does not change before enough have signed.
+order, and each operator applies the signed file. It needs the organisation keys of a quorum of the old validators. So a
+member whose node is lost can still sign.
+
+The danger is a fork, and these rules guard against it:
+
+* A member's node stops voting in the old epoch before its organisation signs, unless that node is lost. The command
+  puts the file into the home, sends SIGHUP, and waits until the node's status has the statement.
+* If that node has a later block than the reopening, nothing is signed, because the block would be dropped. Heights that
+  other nodes report only cause a warning, because a member may lie.
+* A key signs one reopening for each epoch, unless the user gives ``--instead``. A file beside the key,
+  ``KEY.recoveries``, remembers which.
+
+Example: Of four validators, east and west have lost their machines. Both make new homes, and north drafts with their
+cards (``--new-keys``). North, south and east sign. Each operator applies the file, and the next epoch has all four
+again.
 """
 
 import os

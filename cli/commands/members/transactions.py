@@ -1,4 +1,27 @@
-"""A member's transactions: signed and sent with one key, or written to a file that several officers sign."""
+"""A member's transactions: signed and sent with one key, or written to a file that several officers sign.
+
+A member's *officers* are one to three keys, of which a stated number must sign. A member without officers counts as
+having one: its organisation's key. They are not the privacy officers. A transaction for one key takes the same steps as
+one for several, but needs no file.
+
+Officers sign in any order, and need no node for it. A transaction's *body* names its signers, and nobody knows
+beforehand who will be there. So the file has one body for each group of officers that could sign. An officer signs all
+bodies that name their key, and one complete body is sent.
+
+The file travels between people, so nothing in it is trusted:
+
+* Its description is computed from the signed bytes. All bodies must mean the same, or an officer could read one
+  transaction and sign another.
+* A vote names only the id of a proposal. So the file also has the proposing transaction, if the node had it, and the id
+  must follow from that.
+* Each signature is verified whenever the file is read.
+
+A file is valid for 23 hours, because it has to reach each officer. If a member sets its officers, the new ones must
+sign too.
+
+Example: Two of Ann, Bob and Cy must sign. The file has three bodies: Ann and Bob, Ann and Cy, Bob and Cy. After Ann and
+Cy have signed, the second is complete.
+"""
 
 import time
 from collections.abc import Callable, Sequence

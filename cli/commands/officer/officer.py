@@ -1,6 +1,23 @@
 """``caretrace officer``: a privacy officer's complaints, unusual accesses, signed reviews, and breaches.
 
-A "look" in flags and JSON fields is a chart access: all access events of one user on one patient's data on one day.
+The node does the analysis, in ``node.hospital.access_log``. These commands find whom the officer means, ask, and format
+the response.
+
+* A "look" in flags and JSON fields, or a "visit", is a chart access: all access events of one user on one patient's
+  data on one day.
+* An *account* is a user's id in one log source, such as ``nberg@ehr``. One person may have several.
+* A *case* groups suspicious chart accesses. A *review* is the officer's signed verdicts on a list of them.
+* A *delivery* is a file that was imported into the access log. A "seal" is a checkpoint of that log, and a "line" is an
+  entry.
+* A *gap* is a check that could not run, such as that for neighbours without the staff's addresses. Lists name their
+  gaps, because "nothing found" would mislead.
+
+The node logs each query with the name in ``--by``; ``officer notes`` lists them. A name that matches several people is
+an error, because a report must not be about the wrong person. Tables show times in the hospital's zone, which ``_ask``
+leaves in Click's context for the formatting functions.
+
+Example: ``officer cases`` shows that a nurse has opened her neighbour's chart. ``officer review --unjustified LOOK
+REASON`` signs that verdict, and the next list begins where this one ended.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -1,4 +1,24 @@
-"""``caretrace patient export``: writes a patient's whole chart to a folder."""
+"""``caretrace patient export``: writes a patient's whole chart to a folder.
+
+The folder has the records, the consents, the trail and the access history, with their proofs. It also has genesis, the
+chain of epochs and a verifier, so that anybody can check it without CareTrace. ``cli/offline/README.txt`` explains its
+files. "Looks" are access events, and "repeats" are further reads with one permit.
+
+A person may have several charts. A *linked* one has another key of hers, and an *activated* one opens with this key.
+Each that can be read here is exported to a folder in ``other-charts``. The rest are *uncovered*: the export names them,
+and adds the proofs of their trails where it can.
+
+* The order matters. Exporting a record is a read, so the records come before the trail, which then has these reads too.
+* An export can be continued. A record is fetched again only if its file is missing or has another digest, and a stored
+  receipt is verified again.
+* A record, a hospital's log or the list of implants that cannot be fetched is reported, and the patient gets the rest.
+* A ZIP file is built in a hidden folder, and is packed only when another try would bring no more records. Until then,
+  the next run needs that folder.
+* A delegate from whom something is hidden gets a part of the trail, without a proof. ``WITHHELD.txt`` says so.
+
+Example: South is not reachable, and holds 2 of Pia's 40 records. The export has 38, and fails with the exit code for an
+unreachable node. The same command later fetches only those two records.
+"""
 
 import json
 import os

@@ -1,4 +1,25 @@
-"""How users name packs and containers: by options, by a barcode, or by a list from a spreadsheet."""
+"""How users name packs and containers: by options, by a barcode, or by a list from a spreadsheet.
+
+A *GTIN* is the number of a product, and a *serial number* names one pack of it. An *SSCC* names a container, and an
+*EPC* is such an identifier as a URN. A barcode has numbered fields: 00 is the SSCC, 01 the GTIN, 10 the lot, 17 the
+expiry, and 21 the serial number. The decorators here turn several options into one argument of a command. The node
+reads a single barcode, because it can correct what a scanner has changed.
+
+Most commands cannot be undone, and spreadsheets silently change numbers. So a list is refused, with its line, instead
+of being repaired:
+
+* A file is a *table* if one of its first lines names a column of serial numbers or barcodes. Otherwise each line is one
+  pack.
+* Columns and barcodes that state a GTIN, lot or expiry must agree with the command line, which the code calls
+  ``named``.
+* Serial numbers that a spreadsheet has rounded, or formatted as dates or quantities, are refused.
+* Numbers of different lengths may have lost their leading zeros. A table with them is refused. A plain list only gets a
+  warning, so correct numbers still have a way in.
+* An empty list is refused, because a recall without serial numbers is about the whole lot.
+
+Example: With ``--lot A7``, a table ``serial;lot`` with the row ``100234;A7`` names one pack. A row ``100235;B2`` or
+``1.00236E+15;A7`` refuses the whole file.
+"""
 
 import csv
 import re

@@ -1,4 +1,24 @@
-"""Reads one patient's FHIR R4 files, CDA documents and HL7 v2 messages, and classifies their resources."""
+"""Reads one patient's FHIR R4 files, CDA documents and HL7 v2 messages, and classifies their resources.
+
+An import first reads all its files here, without a node. So a bad file is refused before anything is stored. Each
+format becomes a flat list of resources. A CDA document gives a Composition and its Patient, and an HL7 v2 message gives
+itself and the patients of its PID segments. Each resource, except people and places, then becomes a record, with its
+categories, labels and dates. Its *facts* are the keys by which the node recognises a resource that it has already. A
+*petname* is a short name for a key in the wallet.
+
+* All resources must be about one patient. One record of somebody else refuses the whole import, because others may be
+  mixed up too.
+* A record keeps the bytes of its resource, because FHIR distinguishes 7.10 from 7.1. But a reader gets each record
+  alone. So Binaries and Medications are inserted into the resources that refer to them, and references to authors get
+  their names.
+* A Bundle within a Bundle is replaced by its entries. Only a document or a message stays whole.
+* A security label that the Bundle has, and none of its entries, goes to all records, because each may be meant.
+* Of several versions of a resource, the newest is kept. It also gets the labels that the older ones state, so no
+  protection is lost.
+
+Example: A Bundle has a Patient, a Practitioner, a Medication, and a MedicationRequest that refers to all three. It
+gives one record: the request, with the Medication inside it and the prescriber's name.
+"""
 
 import json
 import shlex

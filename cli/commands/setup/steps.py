@@ -1,4 +1,23 @@
-"""The steps of ``caretrace setup``. Each asks its questions, tests the answers, and only then saves them."""
+"""The steps of ``caretrace setup``. Each asks its questions, tests the answers, and only then saves them.
+
+A step is a function ``configure_*``, which returns a sentence about its result. It collects *changes*: new values for
+``config.toml``, by the path of their setting. ``preview_config`` returns the settings as they would be, so the step can
+try them at the real provider or EHR. ``save`` writes them, and its keyword arguments go to ``gateway.toml``. A step
+that fails before that leaves both files as they were.
+
+* Each question names the option that answers it, so a script takes the same steps as a person. The answer ``none``
+  arrives as an empty text.
+* The default of a question is the current setting, if there is one. So a step can be repeated to change one value.
+* Certificates and secrets are copied to where the services can read them, because these may run as other users.
+* A check is (subject, state, detail, remedy). The state "bad" ends the step; any other but "good" is only shown.
+
+In the settings, ``source`` is the EHR. ``roles`` maps the login provider's names to physician or nurse, and ``offices``
+maps them to the registration desk or the privacy officer. If the provider states no roles, both tables have user names
+instead.
+
+Example: ``caretrace setup ehr`` asks for the FHIR address and the MRN of a test patient, and runs each search for her.
+If one fails, the settings are saved only if a person at a terminal agrees.
+"""
 
 import json
 import os
