@@ -26,6 +26,8 @@ from node.summary_definition import VISIT_CANCELLATION_NOTES
 
 UNCLEAR_SPECIMEN = ConversionGap("Observation", "a cancelled order does not show which of its results are meant")
 _BEGINNINGS = (VisitEvent.PLANNED, VisitEvent.BEGUN)
+_MEASUREMENT = ("value", "dataAbsentReason", "interpretation", "referenceRange")
+"""How the names of a result's value, and of what belongs to that value, begin."""
 
 
 def find_visit_cancellation(moments: Iterable[Sequence[VisitEvent]]) -> VisitEvent | None:
@@ -87,6 +89,13 @@ def mark_result_cancelled(result: Json) -> Json:
     # FHIR has no cancelled document, and its other statuses would hide it. Summaries show only the type.
     title = f"Cancelled: {concept_name(result['type'])}"
     return result | {"type": result["type"] | {"text": title}, "description": "Cancelled by its sender."}
+
+
+def keep_cancelled_value(cancelled: Json, earlier: Json) -> Json:
+    """Return a result that says "cannot be obtained" with the value that it cancels. Somebody may have acted on it."""
+    measured = {name: earlier[name] for name in earlier if name.startswith(_MEASUREMENT)}
+    others = {name: cancelled[name] for name in cancelled if not name.startswith(_MEASUREMENT)}
+    return others | measured
 
 
 def add_cancellation_comment(result: Json, comment: str) -> Json:

@@ -3,9 +3,9 @@
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
-from node.formats.conversion.cancellations import add_cancellation_comment
+from node.formats.conversion.cancellations import add_cancellation_comment, keep_cancelled_value
 from node.formats.conversion.changed_results import mark_changed, mark_disputed
-from node.formats.conversion.facts import ClinicalFact, Conversion, Json, LabOrder
+from node.formats.conversion.facts import ClinicalFact, ClinicalFactStatus, Conversion, Json, LabOrder
 from node.formats.conversion.hl7_prescriptions import apply_halt, apply_order_date
 from node.hospital.records.conversion.order_status import decode_order_event, digest_order_numbers
 from node.hospital.records.store.derivation_rules import FactResolution, SourceFactStatement
@@ -47,6 +47,23 @@ def restate_result(result: ClinicalFact, name: str, resolution: FactResolution, 
     if resolution.disputes:
         resource = mark_disputed(resource, result.reported)
     return Restatement(resource, (*quoted,), frozenset(topics))
+
+
+def restate_unobtainable_result(
+    result: Json, name: str, earlier: Iterable[SourceFactStatement], read: QuotableReader
+) -> Restatement:
+    """Give a result with X in OBX-11 the last value among the ``earlier`` statements of its test."""
+    for statement in sorted(earlier, key=lambda each: each.rank, reverse=True):
+        if statement.stage == ClinicalFactStatus.CONFIRMED:
+            continue
+        # If the last value is withdrawn, or may not be quoted, an older one must not stand in for it.
+        if not (statement.content and (found := _find_stated(statement, name, read))):
+            break
+        message, fact = found
+        if "dataAbsentReason" not in fact.resource:
+            topics = fact.topics | message.topics
+            return Restatement(keep_cancelled_value(result, fact.resource), (statement.original,), topics)
+    return Restatement(result)
 
 
 def _find_stated(

@@ -253,6 +253,7 @@ FINAL = ["Panel final", "Potassium 7.1 final"]
 CANCELLED_RESULT = ["Panel cancelled Haemolysed.", "Potassium 7.1 cancelled Haemolysed."]
 BESIDE_FINAL = ["Panel cancelled Haemolysed.", *FINAL]
 SECOND_SPECIMEN = lab(10, "F", potassium(4.1), drawn="202603010930")
+UNOBTAINABLE = potassium("", "X"), WHY
 ORDERS = {
     "X": ([RESULT, lab(11, "X", WHY)], CANCELLED_RESULT),
     "X with an ORC": ([RESULT, lab(11, "X", WHY, control="ORC|OC")], CANCELLED_RESULT),
@@ -285,6 +286,20 @@ ORDERS = {
     "X, and the result again": ([RESULT, lab(11, "X", WHY), lab(12, "F", potassium())], FINAL),
     "X, and a new value": (
         [RESULT, lab(11, "X", WHY), lab(12, "F", potassium(4.1))],
+        ["Panel final", "Potassium 4.1 final"],
+    ),
+    "X in the result too": ([RESULT, lab(11, "X", *UNOBTAINABLE)], ["Panel cancelled", CANCELLED_RESULT[1]]),
+    "X in the result only": ([RESULT, lab(11, "C", *UNOBTAINABLE)], ["Panel corrected", CANCELLED_RESULT[1]]),
+    "X in the result, twice": (
+        [RESULT, lab(10, "X", potassium("", "X")), lab(11, "X", *UNOBTAINABLE)],
+        ["Panel cancelled", CANCELLED_RESULT[1]],
+    ),
+    "X in a result that was deleted": (
+        [RESULT, lab(10, "C", potassium("", "D")), lab(11, "X", *UNOBTAINABLE)],
+        ["Panel cancelled", "Potassium cancelled Haemolysed."],
+    ),
+    "X in the result, and a new value": (
+        [RESULT, lab(11, "X", *UNOBTAINABLE), lab(12, "F", potassium(4.1))],
         ["Panel final", "Potassium 4.1 final"],
     ),
     "an ORC alone, and a final result": ([RESULT, lab(11, "", WHY, control="ORC|OC")], BESIDE_FINAL),
@@ -345,6 +360,15 @@ async def test_erasing_the_cancellation_of_a_result_removes_only_its_comment(tow
     assert await statuses(town, "Observation") == [
         "Potassium 7.1 cancelled Ask the hospital when and why the status was changed."
     ]
+
+
+@pytest.mark.parametrize("remove", [withdraw, lambda town, record: town.erase(record)], ids=["withdrawn", "erased"])
+async def test_a_result_that_cannot_be_obtained_keeps_no_value_of_a_message_that_is_gone(town, remove):
+    result, _ = await send(town, RESULT, lab(11, "X", *UNOBTAINABLE))
+
+    await remove(town, result)
+
+    assert await statuses(town, "Observation") == ["Potassium cancelled Haemolysed."]
 
 
 async def test_a_sensitive_comment_on_a_cancellation_is_not_quoted_to_an_excluded_reader(town):

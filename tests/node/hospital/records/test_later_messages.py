@@ -294,7 +294,7 @@ async def test_the_discharge_disposition_outlasts_an_update_but_not_a_cancelled_
 
 
 @pytest.mark.parametrize(
-    ("status", "expected"), [("C", ("corrected", "138")), ("X", ("cancelled", None)), ("R", ("final", "118"))]
+    ("status", "expected"), [("C", ("corrected", "138")), ("X", ("cancelled", "118")), ("R", ("final", "118"))]
 )
 async def test_a_result_without_a_status_has_that_of_its_report(town, status, expected):
     order = f"OBR|1||7|^Sodium|||20260301{'|' * 18}"

@@ -31,6 +31,10 @@ def mark_originals(workspace: PlanningWorkspace, name: str, now: FactResolution)
         workspace.convert_again((before.disputed ^ now.disputed) | unfinished)
         if now.current and (before.disputes or before.replaced or now.disputes or now.replaced):
             workspace.convert_again([now.current.original])
+    last = now.current
+    if name.startswith("Observation/") and last and last.stage == ClinicalFactStatus.CORRECTED and not last.value:
+        # A result with X in OBX-11 quotes the value that it cancels, which may have just come or gone.
+        workspace.convert_again([last.original])
     if name.startswith("MedicationRequest/"):
         # The last message of an order may take its date from the first one.
         workspace.convert_again(each.original for each in statements if each.is_current and now.upholds(each))

@@ -25,6 +25,7 @@ from node.hospital.records.conversion.restatements import (
     restate_halted_order,
     restate_order_date,
     restate_result,
+    restate_unobtainable_result,
 )
 from node.hospital.records.store.derivation_rules import resolve_fact_statements
 from node.hospital.vault.errors import DataKeyDamagedError
@@ -57,6 +58,10 @@ def restate_results(
             read = partial(_read_earlier_statement, workspace, names[fact])
             shown = dataclasses.replace(fact, resource=workspace.revised[fact]) if fact in workspace.revised else fact
             marked = restate_result(shown, names[fact], resolution._replace(disputes=disputes), read)
+            if shown.resource["status"] == "cancelled":
+                statements = workspace.histories[names[fact]].statements
+                earlier = (each for each in statements if each.is_current and each.rank < own.rank)
+                marked = restate_unobtainable_result(marked.resource, names[fact], earlier, read)
             _restate(workspace, conversion, fact, names, marked)
     if disputed:
         _enter_disputes(workspace, conversion, disputed, names, scope)
