@@ -231,6 +231,7 @@ class Conversion:
     ``is_superseded`` is the status of the DocumentReference around it.
     ``unknown_document_type`` is the code of a letter's type, if no table has it and no text explains it.
     Only a message has a ``visit``: the number in PV1-19, or else what identifies its stay.
+    ``visit_authority`` has assigned that number (PV1-19.4); empty if the message does not say.
     """
 
     format: Literal["ccda", "hl7v2", "dicom", "fhir"]
@@ -239,6 +240,7 @@ class Conversion:
     replaced_ids: tuple[str, ...] = ()
     is_superseded: bool = False
     visit: str = ""
+    visit_authority: str = ""
     issued_s: int = 0
     sent_s: int = 0
     facts: list[ClinicalFact] = field(default_factory=list)

@@ -67,7 +67,13 @@ from node.formats.conversion.hl7_values import (
 from node.formats.conversion.placeholders import is_placeholder, normalise_no_known_allergy
 from node.formats.conversion.sensitive_allergies import separate_sensitive_text
 from node.formats.conversion.settings import ConversionSettings
-from node.formats.conversion.stays import cancels_discharge, map_hl7_stay, may_not_have_begun, refer_to_stay
+from node.formats.conversion.stays import (
+    cancels_discharge,
+    map_hl7_stay,
+    may_not_have_begun,
+    read_visit_authority,
+    refer_to_stay,
+)
 from node.formats.document_types import build_standard_coding, find_hl7_document_type, is_known_document_type
 from node.formats.hl7v2.parser import Hl7Message
 
@@ -104,6 +110,7 @@ def convert_hl7_message(message: Hl7Message, settings: ConversionSettings) -> Co
         return found
     found.topics = _find_service_topics(find_segment(segments, "PV1"))
     found.visit = find_segment(segments, "PV1").value(19)
+    found.visit_authority = read_visit_authority(find_segment(segments, "PV1"))
     _map_segments(segments, found)
     _drop_settled_diagnoses(found)
     for rank, diagnosis in enumerate((each for each in found.facts if each.type == "Condition"), 1):
@@ -372,6 +379,7 @@ def _map_document(segments: Sequence[Hl7Segment], found: Conversion) -> None:
     parent = header.text(13)
     time = header.time(4, 6, 7)
     is_addendum = event in ("T05", "T06")
+    replaces_parent = event in ("T09", "T10") and parent not in ("", own)
     status = _DOCUMENT_STATUSES.get(header.code(17))
     bare: Json = {"resourceType": "DocumentReference"}
     with found.gap_on_failure("DocumentReference"):
@@ -399,8 +407,11 @@ def _map_document(segments: Sequence[Hl7Segment], found: Conversion) -> None:
             found.facts.append(fact)
             keep_unread(fact, _read_unread_of_document(segments), found)
             found.unknown_document_type = _find_unknown_type(segments)
-            if event == "T10" and parent not in ("", own):
+            if replaces_parent:
                 found.facts.append(_fact(bare, (parent,), is_deleted=True))
+        elif replaces_parent:
+            found.facts.append(_fact(bare, (parent,), is_deleted=True))
+            found.add_gap("a letter is replaced by one whose text was not sent", "DocumentReference")
         elif header.code(19) == "OB":
             found.facts.append(_fact(bare, (own,), is_deleted=True))
 

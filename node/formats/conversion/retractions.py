@@ -172,7 +172,12 @@ def _as_later_message(retraction: Retraction, fact: ClinicalFact, stored: Conver
     if retraction.sent_s >= stored.sent_s:
         sent_s = max(sent_s, stored.sent_s + 1)
     later = Conversion(
-        format=stored.format, sender=stored.sender, issued_s=retraction.issued_s, sent_s=sent_s, topics=stored.topics
+        format=stored.format,
+        sender=stored.sender,
+        visit_authority=stored.visit_authority,
+        issued_s=retraction.issued_s,
+        sent_s=sent_s,
+        topics=stored.topics,
     )
     repeated = dataclasses.replace(fact, issued_s=0, results=(), listed=None)
     if fact.order and retraction.is_for_whole_order:

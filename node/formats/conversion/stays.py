@@ -35,6 +35,12 @@ def refer_to_stay(visit_number: str) -> Json:
     return {"type": "Encounter", "identifier": {"value": visit_number}} if visit_number else {}
 
 
+def read_visit_authority(visit: Hl7Segment) -> str:
+    """Return who has assigned a PV1's visit number: its name, or else its universal id; empty if it has neither."""
+    name, universal_id, *_ = *visit.value(19, 4).upper().split("&"), ""
+    return name or universal_id
+
+
 def is_in_hospital(visit: Hl7Segment) -> bool:
     """Tell whether a PV1 is that of an inpatient, or of the emergency department."""
     return _read_class(visit) in ("IMP", "EMER")

@@ -7,7 +7,7 @@ import pytest
 from caretrace.keys.did import encode_did
 from node.formats.conversion.retractions import OUTDATED_NOTE
 from node.formats.fhir.elements import URI_SYSTEM
-from node.formats.fhir.extensions import DERIVED_SYSTEM
+from node.formats.fhir.extensions import DERIVED_SYSTEM, UNCONVERTED
 from node.hospital.records.conversion import planner
 from node.hospital.records.conversion.converter import RecordConverter
 from node.hospital.records.corrections.withdrawal import withdraw_record
@@ -40,8 +40,8 @@ def visit(number="V1", patient_class="I"):
     return f"PV1|1|{patient_class}{'|' * 17}{number}{'|' * 25}202603010800"
 
 
-def adt(hour, event, *segments, number="V1"):
-    return at(hour, f"ADT^{event}", visit(number), *segments)
+def adt(hour, event, *segments, number="V1", **more):
+    return at(hour, f"ADT^{event}", visit(number), *segments, **more)
 
 
 async def send(town, *messages):
@@ -220,6 +220,31 @@ async def test_a_diagnosis_that_another_visit_states_stays_current(town):
     assert await statuses(town, "Condition") == ["Infarction", *IS_CANCELLED]
 
 
+@pytest.mark.parametrize("order", [pytest.param(1, marks=long), -1])
+async def test_a_cancellation_leaves_the_visit_of_another_facility_with_the_same_number(town, order):
+    west = {"number": "V1^^^WEST", "sender": "WEST"}
+    messages = [
+        adt(8, "A01", "DG1|1||J45^Asthma^I10|||F", **west),
+        adt(9, "A01", DEPENDENTS[1], number="V1^^^EAST&2.999.7&ISO"),
+        adt(10, "A11", number="V1^^^East"),
+        adt(11, "A08", **west),
+    ]
+
+    await send(town, *messages[::order])
+
+    assert await statuses(town, "Condition", "Encounter") == ["Asthma", *IS_CANCELLED, "Stay in-progress"]
+
+
+@pytest.mark.parametrize("authority", ["", pytest.param("RX", marks=long)])
+async def test_systems_of_one_facility_need_not_name_the_authority_of_a_visit_alike(town, authority):
+    order = at(10, "RDE^O11", visit(f"V1^^^{authority}"), "ORC|NW|1", "RXE||^Ticagrelor|90||mg", sender="PHARMACY")
+
+    await send(town, adt(9, "A01", number="V1^^^EAST"), order, adt(11, "A11", number=f"V1^^^{authority}"))
+
+    (found,) = await statuses(town, "MedicationRequest", "Encounter")
+    assert found.startswith("Ticagrelor unknown Visit cancelled.")
+
+
 async def test_a_visit_without_a_number_is_known_by_its_time_of_admission(town):
     await send(town, adt(9, "A01", DEPENDENTS[1], number=""), adt(10, "A11", number=""))
 
@@ -379,6 +404,20 @@ async def test_a_sensitive_comment_on_a_cancellation_is_not_quoted_to_an_exclude
     assert await statuses(town, "Observation") == [
         "Potassium 7.1 cancelled Ask the hospital when and why the status was changed."
     ]
+
+
+# --- Letters ---
+
+
+@pytest.mark.parametrize("order", [1, pytest.param(-1, marks=long)])
+async def test_a_letter_that_is_replaced_without_a_new_text_is_withdrawn_and_readers_are_told(town, order):
+    header = "TXA|1|DS|TX|20260301||||||||"
+    messages = [at(9, "MDM^T02", f"{header}D1", "OBX|1|TX|DS||Take 50 mg."), at(10, "MDM^T09", f"{header}D2|D1")]
+
+    await send(town, *messages[::order])
+
+    (notice,), _ = await search(town, "DocumentReference")
+    assert notice["extension"] == [{"url": UNCONVERTED, "valueCode": "DocumentReference"}]
 
 
 # --- Other ways in ---

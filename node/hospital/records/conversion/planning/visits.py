@@ -3,6 +3,10 @@
 Each visit has a history, whichever system of the hospital names it. An original that begins, plans or cancels the
 visit enters that event. One that only depends on the visit enters a statement without an event, so that it is found
 and converted again when the visit is cancelled or restored.
+
+Two facilities may give a patient the same visit number. So a statement's ``value`` is the *authority* that has
+assigned the number, and each authority that begins or plans a visit has its own. A message that names none of them may
+mean any: its event counts for all these visits, and its facts are marked only if all are cancelled.
 """
 
 import dataclasses
@@ -27,7 +31,7 @@ from node.hospital.records.store.derivation_table import ClinicalFactHistory
 def enter_visits(workspace: PlanningWorkspace, conversions: list[Conversion]) -> list[Conversion]:
     """Enter what an original does to its visits. Return its conversions, with the stays that agree with the outcome."""
     for conversion in conversions:
-        statement = workspace.build_event(conversion, "")
+        statement = workspace.build_event(conversion, conversion.visit_authority)
         for fact in conversion.facts:
             if _is_adt_stay(fact, conversion):
                 add_statement(_open_visit(workspace, fact.key[1]), replace(statement, event=fact.visit_event or ""))
@@ -47,7 +51,7 @@ def mark_dependents(workspace: PlanningWorkspace, conversions: Iterable[Conversi
     for conversion in conversions:
         visits = {fact: find_visit_of_dependent(fact, conversion) for fact in conversion.facts}
         for visit in {*visits.values()} - {""}:
-            if cancellation := _find_cancellation(_open_visit(workspace, visit).statements):
+            if cancellation := _find_cancellation(_open_visit(workspace, visit).statements, conversion):
                 for fact in (each for each in visits if visits[each] == visit):
                     resource = workspace.revised.get(fact, fact.resource)
                     workspace.revised[fact] = mark_visit_cancelled(resource, cancellation)
@@ -62,10 +66,23 @@ def _open_visit(workspace: PlanningWorkspace, visit: str) -> ClinicalFactHistory
     return workspace.open_history(VISIT_HISTORY + digest[:32], "")
 
 
-def _find_cancellation(statements: Iterable[SourceFactStatement]) -> VisitEvent | None:
+def _find_cancellation(statements: Iterable[SourceFactStatement], conversion: Conversion) -> VisitEvent | None:
+    outcomes = _find_outcomes(statements)
+    if conversion.visit_authority in outcomes:
+        return outcomes[conversion.visit_authority]
+    return outcomes[min(outcomes)] if all(outcomes.values()) else None
+
+
+def _find_outcomes(statements: Iterable[SourceFactStatement]) -> dict[str, VisitEvent | None]:
+    """Return the cancellation of each authority's visit; None for one that stands."""
     events = sorted((each for each in statements if each.is_current and each.event), key=lambda each: each.rank)
-    moments = groupby(events, lambda each: each.rank)
-    return find_visit_cancellation([VisitEvent(each.event) for each in same] for _, same in moments)
+    authorities = {each.value for each in events if each.event not in CANCELLATIONS.values()} - {""}
+    outcomes = dict[str, VisitEvent | None]()
+    for authority in authorities or {""}:
+        own = (each for each in events if each.value == authority or each.value not in authorities)
+        moments = groupby(own, lambda each: each.rank)
+        outcomes[authority] = find_visit_cancellation([VisitEvent(each.event) for each in same] for _, same in moments)
+    return outcomes
 
 
 def _convert_dependents_again(workspace: PlanningWorkspace, visit: ClinicalFactHistory) -> None:
@@ -73,7 +90,7 @@ def _convert_dependents_again(workspace: PlanningWorkspace, visit: ClinicalFactH
     has_own_event = any(each.event and each.original in workspace.versions for each in visit.statements)
     if not (was_ever_cancelled and has_own_event):
         return
-    has_changed = _find_cancellation(workspace.earlier_statements[visit.name]) != _find_cancellation(visit.statements)
+    has_changed = _find_outcomes(workspace.earlier_statements[visit.name]) != _find_outcomes(visit.statements)
     workspace.cache.outdates_earlier_plans |= has_changed
     originals = (each.original for each in visit.statements if each.is_current)
     # One that is not done was interrupted.
@@ -85,7 +102,7 @@ def _with_agreeing_stay(workspace: PlanningWorkspace, conversion: Conversion) ->
     stay = next((fact for fact in conversion.facts if _is_adt_stay(fact, conversion)), None)
     if stay is None:
         return conversion
-    is_cancelled = bool(_find_cancellation(_open_visit(workspace, stay.key[1]).statements))
+    is_cancelled = bool(_find_cancellation(_open_visit(workspace, stay.key[1]).statements, conversion))
     # Its disposition has the same key.
     others = [fact for fact in conversion.facts if fact.key != stay.key]
     if not (is_cancelled or stay.has_content):
