@@ -12,16 +12,31 @@ _RANGE_IN_TEXT = re.compile(rf"(?:(?P<low>{_NUMBER}) ?(?:-|to)|(?P<sign>[<>]=?))
 _MAY_BE_THOUSANDS = re.compile(r"(?<![0-9.])[1-9][0-9]{0,2}\.[0-9]{3}(?![0-9])")
 _NAMES_LIMIT = re.compile("critical|panic|toxi|alert|alarm|kritisch|abnormal", re.IGNORECASE)
 _USUAL_TYPES = {"normal", "therapeutic", "treatment", "recommended"}
-_FLAGS = {"HH", "LL", "AA", "HU", "LU", "H", "L", "A"}
+_FLAGS_BY_SIDE = {"Above": {"H", "HH", "HU", "A", "AA"}, "Below": {"L", "LL", "LU", "A", "AA"}}
+_FLAGS = _FLAGS_BY_SIDE["Above"] | _FLAGS_BY_SIDE["Below"]
 
 
 def describe_deviation(result: SummaryEntry) -> str:
     """Say that a number is outside of its range. Of several ranges, each is for other people, so all must agree."""
-    flags = {each.upper() for each in result.texts("interpretation.coding.code", "interpretation.text")}
-    if flags & _FLAGS or not (quantities := result.objects("valueQuantity")):
+    side = _find_unflagged_side(result)
+    return side and f"{side} its reference range"
+
+
+def shows_deviation_of(result: SummaryEntry, repeat: SummaryEntry) -> bool:
+    """Tell whether a result says, by its flag or its own range, all that ``describe_deviation`` says of a repeat."""
+    side = _find_unflagged_side(repeat)
+    return not side or side == _find_unflagged_side(result) or bool(_flags_of(result) & _FLAGS_BY_SIDE[side])
+
+
+def _flags_of(result: SummaryEntry) -> set[str]:
+    return {each.upper() for each in result.texts("interpretation.coding.code", "interpretation.text")}
+
+
+def _find_unflagged_side(result: SummaryEntry) -> str:
+    if _flags_of(result) & _FLAGS or not (quantities := result.objects("valueQuantity")):
         return ""
     sides = {_find_side(quantities[0], each) for each in result.objects("referenceRange") if _is_usual(each)}
-    return f"{sides.pop()} its reference range" if sides in ({"Above"}, {"Below"}) else ""
+    return sides.pop() if len(sides) == 1 else ""
 
 
 def _is_usual(reference_range: Json) -> bool:

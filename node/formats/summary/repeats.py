@@ -8,6 +8,7 @@ from typing import Any
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.extensions import ALSO_SENT, CHANGED, ISOLATE
 from node.formats.summary.entries import Json, StatedDate, SummaryEntry, SummaryRow
+from node.formats.summary.ranges import shows_deviation_of
 from node.formats.summary.reports import locate_report_lines
 from node.summary_definition import DAILY_FREQUENCIES, WRITTEN_DOSE_PATTERN
 
@@ -77,6 +78,8 @@ def _onset_of(entry: SummaryEntry) -> StatedDate:
 
 def _adds_nothing(entry: SummaryEntry, first: SummaryEntry) -> bool:
     if _onset_of(entry).text and not _onset_of(first).text:
+        return False
+    if not shows_deviation_of(first, entry):
         return False
     flags = ("interpretation.coding.code",) if entry.texts("interpretation.coding.code") else ("interpretation.text",)
     return entry.texts(*flags, "note.text") <= first.texts(*flags, "note.text")

@@ -3,6 +3,7 @@
 import json
 import re
 from datetime import datetime
+from itertools import combinations
 from random import Random
 
 import pytest
@@ -255,19 +256,30 @@ DEVIATIONS = {"high": "Above its reference range", "low": "Below its reference r
 
 
 def verdicts_of(section, title, hospitals, verdicts, details):
-    """A problem counts by its name: a line may stand for entries that are not alike enough to be one in FHIR."""
-    holders = ["any"] if section == "problems" else hospitals
+    """A problem or a result counts by its name: a line may stand for entries that are too unlike to be one in FHIR."""
+    holders = ["any"] if section in ("problems", "results") else hospitals
     verdicts = [*verdicts, *(each for each in REMARKS if each in details.lower())]
     return {(title.lower(), holder, verdict) for holder in holders for verdict in verdicts}
 
 
-def without_visits_of_current_problems(verdicts):
-    """One line of a current problem may also stand for a visit's diagnosis of that name."""
-    headings = {*HEADINGS.values()} - {""}
-    return {each for each in verdicts if not (each[-1] in headings and (each[0], "any", "") in verdicts)}
+def under_first_heading(verdicts):
+    """One line may stand for a problem's entries under several headings. It then has the most current one."""
+    headings = [*dict.fromkeys(HEADINGS.values())]
+    later = {
+        (title, "any", heading)
+        for title, *_ in verdicts
+        for first, heading in combinations(headings, 2)
+        if (title, "any", first) in verdicts
+    }
+    return verdicts - later
 
 
-def verdicts_of_gateway(chart):
+def old_cancelled_orders(screen):
+    """The page folds old ward orders, and names them there with their mark. ``$summary`` folds nothing."""
+    return {name.split(", ")[0].lower() for name in screen["folded"]["medicines"] if "visit cancelled" in name}
+
+
+def verdicts_of_gateway(chart, folded):
     sections = gateway_sections(chart)
     found = set()
     for name, code in ((name, code) for name, codes in SECTIONS.items() for code in codes if code in sections):
@@ -280,21 +292,20 @@ def verdicts_of_gateway(chart):
             else:
                 verdicts += ["Check"] * (row.has_warning or title != row.title)
             verdicts += ["since"] * (name == "problems" and ONSET in row.date + row.details)
-            is_folded_by_age = (
-                name == "medicines" and row.heading == HEADINGS["cancelledVisit"] and row.date == DATES[0]
-            )
-            if verdicts[0] in HEADINGS.values() and not is_folded_by_age:
+            is_folded = row.heading == HEADINGS["cancelledVisit"] and title.lower() in folded
+            if verdicts[0] in HEADINGS.values() and not is_folded:
                 found |= verdicts_of(name, title, row.hospitals.split(", "), verdicts, row.details)
     for stay in narrative_rows(sections["46240-8"]) if "46240-8" in sections else ():
         found |= {("stay", each) for each in stay.details.split("; ") if each}
-    return without_visits_of_current_problems(found)
+    return under_first_heading(found)
 
 
-def verdicts_of_screen(screen):
+def verdicts_of_screen(screen, folded):
     found = {("stay", each) for each in (screen.get("lastStay") or {}).get("value", "").split("; ") if each}
     for name in SECTIONS:
         for line in screen.get(name, ()):
-            if line["group"] not in HEADINGS or line.get("isQuiet"):
+            is_folded = line["group"] == "cancelledVisit" and line["title"].lower() in folded
+            if line["group"] not in HEADINGS or line.get("isQuiet") or is_folded:
                 continue
             verdicts = [HEADINGS[line["group"]]]
             if name == "results":
@@ -303,7 +314,16 @@ def verdicts_of_screen(screen):
                 verdicts += ["Check"] * bool(line["mark"])
             verdicts += ["since"] * (name == "problems" and line["value"].endswith("1 May 2023"))
             found |= verdicts_of(name, line["title"], line["hospitals"], verdicts, " ".join(line["notes"]))
-    return without_visits_of_current_problems(found)
+    return under_first_heading(found)
+
+
+def describe_difference(chart, screen):
+    folded = old_cancelled_orders(screen)
+    on_screen = verdicts_of_screen(screen, folded)
+    in_gateway = verdicts_of_gateway(chart, folded)
+    if on_screen == in_gateway:
+        return ""
+    return f"only the screen {on_screen - in_gateway}, only $summary {in_gateway - on_screen}: {chart}"
 
 
 @pytest.mark.parametrize(
@@ -314,10 +334,9 @@ def test_both_summaries_judge_each_pair_alike(count, pytestconfig):
     pairs = {each: draw_pair(each) for each in (range(count) if seed is None else [seed])}
 
     differences = [
-        f"seed {seed}: only the screen {verdicts_of_screen(screen) - verdicts_of_gateway(pair)}, "
-        f"only $summary {verdicts_of_gateway(pair) - verdicts_of_screen(screen)}: {pair}"
+        f"seed {seed}: {difference}"
         for (seed, pair), screen in zip(pairs.items(), screens_of(pairs.values()), strict=True)
-        if verdicts_of_screen(screen) != verdicts_of_gateway(pair)
+        if (difference := describe_difference(pair, screen))
     ]
 
     assert not differences, "\n".join([f"{len(differences)} differ", *differences[:10]])
@@ -516,7 +535,7 @@ def rows_of(example, section):
 
 @pytest.mark.parametrize("name", DELIBERATE_DIFFERENCES)
 def test_each_deliberate_difference_still_exists(screens, name):
-    assert verdicts_of_screen(screens[name]) != verdicts_of_gateway(EXAMPLES[name])
+    assert describe_difference(EXAMPLES[name], screens[name])
 
 
 @pytest.mark.parametrize("name", ["lines of one code", "lines with their own codes", "a newer culture"])
@@ -674,6 +693,19 @@ def test_a_diagnosis_that_a_message_repeats_keeps_the_status_and_the_onset_of_it
 
     assert [(line["group"], line["value"]) for line in screens[name]["problems"]] == [("", "since 1 Mar 2024")]
     assert [(row.status, row.date) for row in rows_of(name, "problems")] == [("active", DATES[0])]
+
+
+@pytest.mark.parametrize(
+    ("flag", "marked"), [("N", [False, True]), ("L", [False, True]), ("H", [False]), ("HH", [False])]
+)
+def test_a_repeated_result_outside_its_range_joins_only_a_row_that_says_so(flag, marked):
+    result = {"resourceType": "Observation", "code": {"text": "Potassium"}, "status": "final"}
+    result |= {"effectiveDateTime": DATES[2], "valueQuantity": {"value": 7.1, "unit": "mmol/L"}}
+    chart = at_north(result | {"interpretation": [coded(flag)]}, result | {"referenceRange": [RANGES[0]]})
+
+    rows = narrative_rows(gateway_sections(chart)["30954-2"])
+
+    assert [DEVIATIONS["high"] in row.details for row in rows] == marked
 
 
 def test_a_result_says_that_its_report_is_cancelled(screens):

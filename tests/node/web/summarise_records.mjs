@@ -30,7 +30,8 @@ function sectionsOf(records) {
   const contents = new Contents(file, now, false);
   const { summary } = contents;
   const sections = Object.fromEntries(summary.sections.map(({ id }) => [id, contents.section(id).lines]));
-  return { ...sections, lastStay: summary.lastStay(({ hospital }) => hospital !== 'south'), missingList: summary.missingList, paper: isPrinted && paperOf(file) };
+  const foldedMedicines = summary.sections.find(({ id }) => id === 'medicines').leftOut.flatMap(({ named }) => named.map(({ name }) => name));
+  return { ...sections, folded: { medicines: foldedMedicines }, lastStay: summary.lastStay(({ hospital }) => hospital !== 'south'), missingList: summary.missingList, paper: isPrinted && paperOf(file) };
 }
 
 process.stdout.write(JSON.stringify(charts.map(sectionsOf)));
