@@ -1,7 +1,23 @@
-"""What a message that must not be stored takes back of the facts that are. An opt-out stops only additions.
+"""Finds what a message that must not be stored takes back of the facts that are. An opt-out stops only additions.
 
-A retraction has no value and no reason. It is kept with the original that states its fact, and each conversion of that
-original replays it as if a later message followed in the same file.
+Without this, a medicine that is stopped during an opt-out would stay active in the chart, and a wrong result would look
+right. So the *withheld* message is converted in memory, and compared with each *stored* original.
+
+A retraction has no value and no reason, because those would be additions. It only says what has become of a fact:
+
+* It is withdrawn, or is another patient's.
+* A prescription or a stay has another status, such as after a stop, a hold or a discharge.
+* It is *outdated*: changed in any other way. The record keeps its old content, and gets a note. A result or a
+  prescription also gets the status ``unknown``.
+
+An older message, a late preliminary result, and a result that only becomes final make nothing outdated.
+
+A retraction is kept with the original that states its fact, and each conversion of that original replays it as if a
+later message followed in the same file. So the usual rules for corrections apply to it. That message is dated just
+before the withheld one, so the real one replaces it if it is sent again after the opt-out.
+
+Example: the chart has a potassium of 4.1. During an opt-out, the laboratory corrects it to 5.1. The record still says
+4.1, but with the status ``unknown`` and the advice to ask that hospital. The value 5.1 is not in the chart.
 """
 
 import dataclasses
