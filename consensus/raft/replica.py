@@ -16,7 +16,7 @@ This differs from the Raft paper:
   majority of COMMITs of one term is the commit certificate, which outsiders can verify.
 * Term t belongs to the validator at position t mod n. So candidates never split the votes of a term.
 * A new leader writes no empty entry. If it has accepted a block, it proposes that again in its own term.
-* An idle network has no election timer. That runs only while a commit or a leader is awaited (``progress_due``).
+* An idle network has no election timer. The timer runs only while a commit or a leader is awaited (``progress_due``).
 
 Example: of A, B and C, the leader A proposes block X at height 8 in term 0. B accepts it. A commits it with B's vote,
 and crashes before the others learn that. C never got X, so B refuses to support C: (7, -1) is below its own (7, 0). B

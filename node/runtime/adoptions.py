@@ -8,8 +8,9 @@ predecessor's.
 
 The order matters:
 
-1. The predecessor's tombstones are carried out in the backup, so that no patient whom it has forgotten returns.
-2. Logins, key boxes and the staff list are imported.
+1. The predecessor's *tombstones* list the patients whom it has forgotten. Their data is erased from the backup first,
+   so that none of them returns.
+2. Logins, patients' key backups and the staff list are imported.
 3. The store's tables are merged by ``Stage``, each as its declaration says (``at_merger``). Restrictions such as
    opt-outs come before the data keys, because a record can be served as soon as its key is here.
 4. Mail addresses, the access log and goods follow. Then the backup is removed.
@@ -18,8 +19,8 @@ Each step can be repeated, and replaces nothing that this member has. So after a
 the import is done, the node answers no erasure request for that predecessor (``adopting``), because the backup may
 still have the key.
 
-Example: north succeeds south, with south's backup of Monday. On Tuesday, south had erased one record. The ledger says
-so, and the record is not *inherited*: north does not import its key, and removes its ciphertext.
+Example: north succeeds south, with south's backup of Monday. On Tuesday, south erased one record. The ledger says so,
+and the record is not *inherited*: north does not import its key, and removes its ciphertext.
 """
 
 import logging

@@ -13,7 +13,7 @@ unreadable when the last set with its key expires.
 
 A backup continues only a set that the database has recorded, because a restored store uses later slots again for other
 rows. It copies all full segments first. Only then does it lock the key file, for the last rows and the keys, so that
-erasures wait briefly. It decrypts each new row, and each old row whose piece has changed, to report damage.
+erasures do not wait long. It decrypts each new row, and each old row whose piece has changed, to report damage.
 
 Example: Monday's set has the slots up to 20,000, and so three pieces. By Tuesday, row 100 is erased and 500 rows are
 new. Tuesday's set writes one segment, and the first and the third piece. Row 100 stays in Monday's segment, but only

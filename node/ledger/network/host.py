@@ -6,7 +6,7 @@
   full, so senders repeat what still matters when a peer connects (``on_connected``).
 * A *service* answers a request with one response.
 * A *topic* carries signed gossip to all members, also to those without a direct connection to the publisher. ``Gossip``
-  and ``GossipRouter`` subclass libp2p's GossipSub, mostly to work around its defects.
+  and ``GossipRouter`` subclass libp2p's ``Pubsub`` and ``GossipSub``, mostly to work around its defects.
 
 Only members can connect. The handshake identifies a peer by the node key that it proves to hold, and
 ``ConnectionAcceptor`` rejects everybody else. A *muxer* is such a connection, which carries many streams.

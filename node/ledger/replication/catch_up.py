@@ -9,8 +9,9 @@
   this node does not know yet. Hints are followed at most once a second, so a false one costs little.
 
 No peer is trusted. A block is applied only if a quorum of its epoch's validators has signed it, every transaction's
-signature is valid, and executing it gives the certified result. A response may also bring a reopening, which starts an
-epoch without a block. So progress is measured by ``_place``, which is height and epoch together.
+signature is valid, and executing it gives the certified result. A response may also bring a *reopening*: the members'
+signed restart of a stuck ledger. It starts an epoch without a block. So progress is measured by ``_place``, which is
+height and epoch together.
 
 A node fetches the state instead (``node.ledger.replication.snapshot``), and restarts on it, if it is far behind or if
 the peers no longer store its next block. Observers get no votes, so they fetch every block: see the last section.

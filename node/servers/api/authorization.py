@@ -12,7 +12,8 @@ There are two separate limits, for two kinds of clients:
 The operator is neither, and sees everything. So None from ``caller_did`` or ``viewer_of`` only means that this one
 limit does not apply. A route that both kinds may use must apply both.
 
-* A rule that returns True for everybody names the reason: the route filters, or checks a signature in the body.
+* Several rules return True for everybody. Their names give the reason: the data is open to any person, the route
+  filters it or checks a signature in the body, or only the people concerned know the id.
 * Most rules allow a request for an object that does not exist, so that the route can answer 404. A viewer gets the same
   404 for an object that does not concern them, so that they cannot probe for ids.
 * A rule opens a route, not a record's content. The ledger decides about that, and the record's custodian checks it

@@ -5,7 +5,7 @@ that ``node.formats.fhir.search`` supports. The gateway gets its AuditEvents and
 
 Such a system polls for what is new, so a published event must never change. But a read's trail entry (a ``line``) does:
 it is in the block of its *permit*, and is served later, or never. So a read is *recorded* only when it was served, or
-when its permit has expired. It appears from then on, and with that time. From this follows:
+when its permit has expired. It appears from then on, and with that time. This has two consequences:
 
 * An event may be up to ``permit_s`` later than its block. So a search for a period starts that much earlier in the
   ledger, and a sorted search holds entries back until no earlier one can follow.

@@ -12,7 +12,7 @@ attests a guardian. ``KeyRecoveryRoutes`` and ``KeyBackupRoutes`` help patients 
 * A *link* is a patient's statement that another DID is hers too. It is encrypted, so a member knows ``other`` only if
   she has told it.
 * A guardian's appointment, and the claim of an unclaimed chart, give somebody control of a chart. So two members sign
-  them: the first *attests* here, and the second sponsors the transaction (``ledger``).
+  them: the first *attests* here, and the second adds the last signature (``sponsor`` in the module ``ledger``).
 * A *key box* is a patient's encrypted key, which is found by a secret lookup id (``place``). Fetching one needs no
   signature, because she has no key yet on that device.
 

@@ -1,8 +1,9 @@
 """Runs the supply chain operations that ``caretrace.operations.goods`` declares.
 
 ``submit_operation`` has a handler for each kind of operation. It turns what the user has named into packs, and lets the
-node's supply chain components (``trade``) submit the transactions. It returns them, usually before their commit.
-Requests come through ``recipient_operations``, which handles those that also say who has an item.
+node's supply chain components (``trade``) submit the transactions. It returns them, usually before their commit. Most
+requests come through ``recipient_operations``, which handles those that also say who has an item. The pharmacy's page
+for receiving goods calls ``submit_operation`` directly.
 
 Goods are named in three ways: by serial numbers, as a ``quantity`` of a lot, or as containers by their SSCC (here
 ``labels``). A *case* is a pack with its own serial number that contains other packs. A *holding* is goods that the

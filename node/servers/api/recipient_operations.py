@@ -2,8 +2,8 @@
 
 A recall must find everybody who got a product, but the ledger only knows that a pack has left the stock. So the node
 keeps a register of *items*: each is a pack or device with its *recipient*, a patient or a ward. A ``label`` is what is
-printed on it. An item with a ``commitment`` stands for a dispensing on the ledger. Operations that need no such
-decision go straight to ``product_operations``.
+printed on it. An item with a ``commitment`` stands for a dispensing on the ledger. Operations that have no recipient,
+such as shipping, go straight to ``product_operations``.
 
 Giving an item to a patient takes one of these ways:
 

@@ -9,9 +9,9 @@
 * With ``several``, the body has up to 50 contents, each as with ``once``. A larger file first gets its *pairings*: what
   the whole file tells about each resource. So cutting it into requests does not change the decisions.
 
-202 means that a transaction was submitted, and not yet that the ledger has registered the record. 200 means that there
-is none, such as for a duplicate. ``about`` is a record's metadata: patient, categories, labels and days. A ``system``
-is the software that sent it, within which its ids are unique.
+202 means that a transaction was submitted, and not yet that the ledger has registered the record. 200 means that no
+transaction was needed, such as for a duplicate. ``about`` is a record's metadata: patient, categories, labels and days.
+A ``system`` is the software that sent it, within which its ids are unique.
 
 A request with ``scope["login"]`` came with a token, and may do less than the operator. It cannot choose its system,
 remove labels, or add an erased record again, because a person must decide what weakens a patient's protection. Its

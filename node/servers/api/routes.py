@@ -1,6 +1,6 @@
 """Declares routes: who may call each, what it reveals, and how large its body may be. ``middleware`` enforces that.
 
-    @route("GET /v1/cases/{case}", reveals=Reveals.TRAIL, people=allow_emergency_parties, offices=[OFFICER])
+    @route("GET /v1/cases/{case}", reveals=DisclosureLevel.TRAIL, people=allow_emergency_parties, offices=[OFFICER])
     async def case(self, case: TypedId) -> Emergency:
 
 The return annotation is the response in ``/openapi.json``.

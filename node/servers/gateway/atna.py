@@ -6,7 +6,8 @@ them only after the node has stored them. A *client* is a sender, known by the n
 
 * Spooled messages are encrypted (``is_sealed``) for the member's public key, so a thief of the gateway's disk cannot
   read them. Those that arrive before the node has first sent that key are encrypted when it does.
-* If the spool is full, the gateway stops reading from that client and waits for room. It drops nothing while it runs.
+* If the spool is full, the gateway stops reading from that client and waits for room. The messages that wait are lost
+  only if the gateway stops meanwhile.
 * A *gap* is a period in which messages may have been lost: the gateway was down, had no room, or ended a connection
   early. Gaps are spooled too, and the node stores them, so that a silent period does not look like one without
   accesses.

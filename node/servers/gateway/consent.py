@@ -7,8 +7,9 @@ refused.
 * If it can, the gateway also sends a *request*, which the patient sees and answers on her page. A request is simpler
   than a draft: it is for the clinician who sends it, and has one purpose, categories and an end. It may ask for less
   than the draft, never for more. Without a request, the patient must get the draft as a file.
-* A tag in the stored draft has the request's id, or why none was sent. Clients get the request's current status in a
-  header and in the narrative. The draft itself stays ``proposed``.
+* A tag in the stored draft has the request's id, or why none was sent. The clinician who asked gets the request's
+  current status in a header and in the narrative. Other clinicians see only ``sent``. The draft itself stays
+  ``proposed``.
 * A clinician's search has only drafts, and a note says so. Service clients also get the signed consents.
 
 Example: a physician posts a draft that lets her read laboratory results for treatment. The response has

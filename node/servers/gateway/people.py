@@ -3,7 +3,7 @@
 A patient has three kinds of names. The ledger knows her *DID*, the hospital's systems know her *MRNs* (``numbers``, as
 ``system|value``), and this server's Patient resource has an *id*. The node stores which belong together, so a Patient
 is built from its response. A ``find_`` function returns None for an unknown patient, and a ``resolve_`` one refuses
-her.
+her. A DID is the exception: it resolves even if this hospital has no MRN for it.
 
 * An id counts only if this hospital's node gave it, because Patient/17 of another server is another person. If a
   reference has an unknown id and an identifier, the identifier decides. If both name different patients, it is refused.
@@ -12,7 +12,7 @@ her.
 * A record remembers the MRNs by which its sender named the patient (``named_by``). If one was linked to the wrong DID,
   a conditional PUT with the right DID moves the MRN and these records.
 * A transferred patient may have two DIDs here: the hospital's unclaimed chart with the MRN, and her own, which she has
-  shown at the desk (``shown_did``). The two are no conflict. She can sign a consent only for her own.
+  shown at the desk (``shown_did``). The two do not conflict. She can sign a consent only for her own.
 * A cached patient may be outdated. So an upload names her by a *stamp*, which has a digest of her id and MRNs. If the
   node refuses that, the gateway looks her up again.
 

@@ -11,13 +11,13 @@ meant. ``UploadResult.transaction`` is a transaction on the ledger, not a FHIR t
 A FHIR transaction takes these steps. A batch takes them for each entry by itself.
 
 1. Each Binary and Medication (a *part*) is inserted into the resources that refer to it (its *wholes*).
-2. People and places become no records. Patients are resolved to DIDs, because Patient/17 is another person at another
-   hospital. References to the others keep a name and an identifier.
+2. People and places are not stored as records. Patients are resolved to DIDs, because Patient/17 is another person at
+   another hospital. References to the others keep a name and an identifier.
 3. The records are sorted so that each follows those that it refers to, and cut into *groups*: one patient, at most 50
    records, and a limited size. One group is one request to the node.
 4. If there are several groups, the node first sees the deduplication keys of all entries of a patient. It returns a
    *pairing* for each, so that the cut does not change its decisions. Then the groups get a dry run, so that a refusal
-   comes before anything is stored. Only a resource that is larger than a group has none.
+   comes before anything is stored. Only a resource that exceeds a group's size limit gets no dry run.
 5. The groups are uploaded in order. A reference within a group is ``urn:caretrace:entry:N``, which the node replaces. A
    reference to an earlier group already names the record.
 

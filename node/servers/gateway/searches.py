@@ -1,9 +1,10 @@
 """Searches a patient's records for callers who may read them, and lists records as DocumentReferences.
 
 The ledger does not know what a record says. So the node names *candidates*: records that the caller may read, and that
-may match. The gateway reads (*opens*) them, and applies the search's filters. Each read is an entry in the patient's
-trail, and may use up a read of a consent with limits (``is_counted``). So a search asks for candidates in rounds, and
-stops when the page is full, or after ten seconds.
+may match. The gateway reads (*opens*) them, and applies the search's filters. Reads appear in the patient's trail, and
+each may use up a read of a consent with limits (``is_counted``). So a search asks for candidates in rounds, and stops
+when the page is full, or after ten seconds. Only a search that needs all matches, such as for a total, reads to the
+end.
 
 * Results are in the order of their *rank*: a position that comes from the sort date, and the record's id. If a
   custodian has not sorted its candidates, only their content tells their rank. A match beyond the last sorted candidate

@@ -8,8 +8,8 @@ An *attempt* is a login that has not finished. ``/login`` puts it into a cookie 
 browser returns, its ``state`` must fit that cookie. The gateway redeems the code, asks the node who the person is, and
 begins the session.
 
-* A request is forwarded only if it has the header ``caretrace-person``, and that names the session's person. Other
-  sites cannot send the header, and an old tab cannot act for somebody who has logged in since.
+* A request is forwarded with the session's tokens only if it has the header ``caretrace-person``, and that names the
+  session's person. Other sites cannot send the header, and an old tab cannot act for somebody who has logged in since.
 * Only ``POST /session`` counts as activity, because pages also poll. A session ends when its person signs out or is
   idle, after 14 hours, or when the provider no longer renews the token. A provider that is down does not end it.
 * A link from the EHR may name a user, to reuse their login at the provider. After a sign-out, that login is not reused:

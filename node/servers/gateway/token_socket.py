@@ -7,7 +7,7 @@ checks a token there, and permits only what its holder may do.
   each token wait for their *turn* here, and are repeated while the node answers 429, for up to a minute.
 * Nothing else is repeated, because the node may already have acted. If it is down or hangs, the client gets 503.
 * A request has no total time limit, because a large record takes long. Only silence counts. After five seconds of it,
-  the gateway asks ``/livez`` on another connection. It waits on while the node answers that, for up to a minute.
+  the gateway asks ``/livez`` on another connection. It keeps waiting while the node answers that, for up to a minute.
 * An idle connection is reused for five seconds. The node closes it after ten, so a request does not meet that close.
 * ``old_responses`` counts the responses in which the node said that it may be behind. ``app`` compares the count before
   and after a FHIR request, to pass that warning on.
