@@ -1,7 +1,23 @@
 """What every command is made of: its base class, its result or error, and the files that it reads.
 
-A ``CliCommand`` belongs to a ``CommandGroup``. It returns a ``CommandResult`` or raises a ``CareTraceError``, and
-prints either as text, or as one object with ``--json``. ``options`` has the options that commands share.
+A command's function returns a ``CommandResult`` or raises a ``CareTraceError``, and its ``CliCommand`` prints that.
+``cli.options`` has the options that commands share. A result has three kinds of reader:
+
+* A program gives ``--json``, and gets the ``fields`` as one object. Its ``schema`` is the command's name, such as
+  ``caretrace.consent.grant/1``.
+* A pipe gets the full ``text``.
+* A person at a terminal gets the *summary* instead: a sentence with a mark, and the main facts. ``--verbose`` shows the
+  full text below its sentence.
+
+A summary is a function, because it may ask the node for names that only a person needs. It remembers the text that it
+was made for, and replaces only that. So text that is added later, such as a warning, is never hidden. If it fails, the
+full text is shown, because the command has done its work. A command with another exit code than 0 never gets a tick.
+
+Text from outside loses its control codes before it is printed, so that it cannot hide other text. A group imports the
+commands of other files (``elsewhere``) only when they are used, so that each command starts fast.
+
+Example: ``CommandResult({"count": 2}, "count 2").with_sentence("Found 2 records.").followed_by(warning)`` shows the
+sentence and the warning in a terminal. A pipe gets "count 2" and the warning.
 """
 
 import codecs

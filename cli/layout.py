@@ -1,4 +1,22 @@
-"""Lays out what a command tells people: facts in two columns, tables that fit the terminal, and coloured verdicts."""
+"""Lays out what a command tells people: facts in two columns, tables that fit the terminal, and coloured verdicts.
+
+There are three layouts. A pipe or a file gets each row on one line, with whole ids and unchanged times, so that scripts
+can read it. A terminal is *brief*: it gets short ids, local times, words for codes, and no empty columns. A terminal
+with ``--verbose`` gets the values of a pipe, fitted to its width.
+
+A brief table that is too wide gives way in steps:
+
+1. Its *minor* columns are left out, in the order that the caller gives.
+2. The widest columns are wrapped between words, but not below 16 characters.
+3. Columns that still do not fit go below their row, as "name: value".
+
+Words are never broken, and a command at the end of a sentence gets a line of its own, so that both can be copied.
+Values lose their control codes, because they may come from outside. Some names of fields and columns have a meaning
+here: a ``verdict`` is coloured, a ``purpose`` is put into words, and an ``expiry`` stays a day.
+
+Example: A pipe gets the time ``2026-11-03T09:00:00Z``. A brief table in Berlin shows ``2026-11-03 10:00``, and only the
+first 12 characters of a record's id.
+"""
 
 import os
 import re

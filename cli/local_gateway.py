@@ -1,4 +1,22 @@
-"""The gateway on a node's machine: its ``gateway.toml``, the files that this names, and its process."""
+"""The gateway on a node's machine: its ``gateway.toml``, the files that this names, and its process.
+
+The gateway runs as a systemd service if its node does, and otherwise as a background process. Its settings have three
+sources: options on its *command* line override variables, and both override ``gateway.toml``. The command is the
+service's ``ExecStart``, which a *drop-in* may replace, or it is in ``start.sh``.
+
+So writing ``gateway.toml`` is not enough. ``save`` computes the settings with which the gateway would really start, and
+refuses a change that would have no effect.
+
+* Up to release 0.8.0, setup wrote its answers into the command. The first change of a setting moves the options of such
+  a *generated* command to ``gateway.toml``.
+* The operator's own drop-ins are never edited. If their command overrides a change, our drop-in ``setup.conf`` replaces
+  it by one without that option. That works only if ours sorts later; otherwise the change is refused.
+* ``setup.conf`` replaces the command only where that is necessary, because it then hides the operator's later changes
+  to it.
+
+Example: ``override.conf`` starts the gateway with ``--listen 0.0.0.0:8443``, and setup chooses port 443.
+``gateway.toml`` gets the new address, and ``setup.conf`` gets the operator's command without ``--listen``.
+"""
 
 import os
 import shlex

@@ -1,4 +1,20 @@
-"""What many commands look up at their node: evidence, people's names, and who may still act."""
+"""What many commands look up at their node: evidence, people's names, and who may still act.
+
+A person's name in output is the one in the wallet, or the one that their hospital gives them. Commands do not accept
+the hospital's name as an argument.
+
+Ending one right leaves the others in force, which a patient may not expect. So the functions ``with_*`` add to a
+command's result what remains, each right with the command that ends it:
+
+* after the end of a consent or an exclusion, the others that name the same people. One for a hospital, a role or a care
+  team may include them too, which only gets a note.
+* after the end of a delegation, the consents and exclusions that the delegate has made.
+* after a change of keys, the delegates, their consents, and who may recover the key. A thief of the old key may have
+  added them.
+
+Example: Pia has granted Ben the same consent twice, and revokes one. The result names the other, with its ``caretrace
+consent revoke`` command.
+"""
 
 import re
 import shlex
@@ -130,8 +146,6 @@ def format_hospital_contacts(entries: Iterable[Json]) -> str:
 
 
 # --- Who may still act ------------------------------------------------------------------------------------------------
-# A patient ends a consent, an exclusion or a delegation, or replaces a key. The commands in ``consent``, ``patient``
-# and ``key`` then list what others may still do, and the command that ends each of these rights.
 
 
 _Kind = Literal["consent", "exclusion"]

@@ -1,4 +1,20 @@
-"""Has the options for an audit trail's period and format, and writes a trail as a table, JSON, CSV or FHIR."""
+"""Has the options for an audit trail's period and format, and writes a trail as a table, JSON, CSV or FHIR.
+
+JSON and CSV have all fields of each entry ("line"), also those of a newer node. A table has only the caller's
+``columns``, such as ``OF_PATIENT``:
+
+* The *full* table, for a pipe, has one row for each entry.
+* The *brief* table, for a terminal, joins the same cells into four columns. An import would push all reads out of
+  sight, so its records share one row. These are records that one actor has added for one patient in a row, at most a
+  minute apart. Up to three with their own transactions keep their rows.
+
+Texts in a trail come from other members, and privacy officers open it in spreadsheets. So a cell that begins like a
+formula gets an apostrophe in front. The format ``excel`` is UTF-16 with tabs, which Excel opens correctly in every
+country. There, texts that look like numbers get the apostrophe too.
+
+Example: An import adds 40 laboratory results in one transaction. CSV has 40 rows, and a terminal shows one: "add 40
+records: 40 laboratory".
+"""
 
 import csv
 import io

@@ -1,4 +1,24 @@
-"""Makes the provision of a consent or an exclusion from names and codes as people write them."""
+"""Makes the provision of a consent or an exclusion from names and codes as people write them.
+
+A *provision* says whom and what a rule is about, as in FHIR. An empty list in it does not restrict. Exceptions become
+provisions within it, with the opposite effect: one for categories, one for labels, and one for people. They are
+separate, because all conditions of one provision must match together.
+
+The ledger must not show that a patient hides something about HIV. So it has a sensitivity *label* only as an opaque
+*tag*, made with a key that the patient's hospital, the *keeper*, holds (docs/spec/records.md). A provision is therefore
+made in two steps:
+
+1. A draft has *placeholders* for each label, and for those that it includes. It must never be signed, because a
+   placeholder is readable and matches no record.
+2. The keeper replaces them with tags. Request and response are encrypted, so another hospital's node in between does
+   not learn the topic. Through such a node, the patient or a delegate must sign the request.
+
+Nodes up to release 0.4.0 are asked for each tag in the clear. So is the node before protocol version 3, while the
+keeper is offline. From that version on, a rule with labels must wait for the keeper.
+
+Example: ``--to south --except PSY --except ben`` permits south, with two denials within it. One has the tags of
+psychiatric records, and the other has Ben's DID.
+"""
 
 import re
 from collections.abc import Callable, Sequence

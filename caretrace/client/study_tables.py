@@ -1,4 +1,24 @@
-"""The folder of a study's export: NDJSON and CSV for each resource type, a dictionary, withdrawals and a manifest."""
+"""The folder of a study's export: NDJSON and CSV for each resource type, a dictionary, withdrawals and a manifest.
+
+Patients have pseudonyms here, and a *view* is one de-identified FHIR resource. A patient who withdraws must disappear
+from the researcher's tables. So a folder is updated, either with new tables (``replace``) or only by removing patients
+(``keep_only``). ``withdrawn.csv`` lists all who are gone, so that the researcher can clean other copies too.
+
+* ``.export.json`` remembers who was in the tables, because people edit the tables themselves.
+* New files are written in ``.unfinished``, and moved only when all are complete. ``.export.json`` is written before
+  they move, so a crash forgets nobody.
+* If writing the patients' rows fails, the new tables are deleted, because one of these patients may withdraw before the
+  next attempt.
+* An edited table in which a row's patient cannot be told may still have somebody who is gone. The manifest names it in
+  ``not_cleaned``.
+* One folder never mixes versions of a study whose patients have agreed to different terms.
+
+The NDJSON files have the whole views. A CSV cell stays empty where one value would mislead, as for a dose with several
+steps.
+
+Example: A blood pressure is one line of ``Observation.ndjson``, and two rows of ``Observation.csv`` with the same
+``id``. If its patient withdraws, the next export removes all three, and adds her pseudonym to ``withdrawn.csv``.
+"""
 
 import csv
 import os

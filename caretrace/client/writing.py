@@ -1,10 +1,22 @@
 """Commits a transaction: keeps it in the outbox, sends it, waits for its receipt, and verifies the receipt.
 
+A timeout does not mean that a transaction has failed: it may still be committed. So the wallet's *outbox* keeps it
+until the ledger has decided, and ``caretrace.client.resending`` continues what a command has left. A *restriction*
+(``is_lasting``), such as a revocation, does no harm if it is committed much later. An entry is *late* once the user was
+told that it is not yet in force.
+
 ``sending_through_outbox`` keeps these rules:
 
 * A transaction is stored before it is sent, so that a later command can finish it. ``_NOT_KEPT`` has the exceptions.
-* A command that repeats a waiting transaction makes no second one.
+* A command that repeats a waiting transaction makes no second one. A late one is kept after its commit too, because
+  people repeat a command after an outage.
+* A transaction that the ledger has refused is removed. If a full node refuses a new one, only a restriction stays.
 * A wallet that cannot be written does not prevent a revocation, which is then sent only once.
+
+``commit`` does not use the outbox, and ``commit_each`` uses it only for restrictions.
+
+Example: Pia excludes south while the network has no quorum. Her command ends with "not yet in force". She repeats it,
+and the stored transaction is sent again. When the quorum returns, she has one exclusion, and not two.
 """
 
 import dataclasses

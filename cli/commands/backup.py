@@ -1,4 +1,20 @@
-"""``caretrace backup``: creates, lists, downloads and verifies a node's encrypted backups."""
+"""``caretrace backup``: creates, lists, downloads and verifies a node's encrypted backups.
+
+These commands work on files, so the node may run or be stopped. ``node.hospital.backup`` does the work. A *set* is one
+backup, and the sets of a folder share their files. A *recipient* is a public key to which they are encrypted, so making
+a backup needs no secret. The *archive* in the same folder has the ledger's blocks.
+
+* ``create`` has two halves: first the records and keys, which other members cannot replace, and then the archive. If
+  only the archive fails, the backup still counts, with a warning.
+* A damaged file in the home does not stop a backup. The rest is saved, and the exit code is 6.
+* Each attempt at the first half is recorded in the home, also a failed one, so that the node's status can warn.
+* The mount point of a missing disk looks like an empty folder. So the node's own backup folder is refused if its
+  earlier backups are gone. Any other folder gets at most a warning, because a script may rotate its disks.
+* A folder with a node's vault is refused, because each backup deletes the ciphertext in its folder that no set needs.
+
+Example: The share at ``backup_folder`` is not mounted after a reboot. The next scheduled backup fails, and the node's
+status says so. Otherwise it would be written to the node's own disk, and be lost with it.
+"""
 
 import shlex
 from collections.abc import Sequence

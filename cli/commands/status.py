@@ -1,4 +1,9 @@
-"""``caretrace status``: how a node and its network are doing."""
+"""``caretrace status``: how a node and its network are doing.
+
+A pipe gets the fields of the node's status. A terminal gets a summary with the node's *conditions*: faults and
+warnings, each with its remedy. The summary also lists each field that it does not know, so that nothing is hidden that
+a newer node reports. ``--watch`` redraws a terminal each second, and goes on while the node is away.
+"""
 
 import shutil
 import time

@@ -1,4 +1,22 @@
-"""``caretrace web``: serves a node's pages to a browser on this machine."""
+"""``caretrace web``: serves a node's pages to a browser on this machine.
+
+A browser cannot open the node's Unix socket. So this *relay* listens on the loopback address, and passes requests on.
+The socket has the operator's rights, but every user of the machine, and every web page in the browser, can reach that
+address. Therefore:
+
+* Every request that is passed on needs a session cookie. A browser gets it for the one-time code in the address that
+  the command prints.
+* The code is in the address's fragment, which browsers do not send and no log contains. A small entry page posts it.
+* A request with another ``Host`` or ``Origin`` is refused, because a web site could resolve its own name to this
+  machine, or send forms here.
+* Only listed headers are passed on. The relay itself adds the one that limits the node's responses to what concerns its
+  member.
+
+The relay serves ``/doctor`` and the manual itself.
+
+Example: The command prints ``http://localhost:8790/#CODE``. The first browser that opens it gets the cookie and the
+staff pages. A second one is told that the address was already used.
+"""
 
 import secrets
 import sys
@@ -64,10 +82,6 @@ def serve_operator_pages(session: Session, port: int) -> CommandResult:
 
 
 # --- The relay of caretrace web ---------------------------------------------------------------------------------------
-# A web server for this machine only, which passes requests on to the node's Unix socket.
-# Every request needs a session cookie. A browser gets it for the one-time code in the address that the command prints.
-# The code is in the address's fragment, which browsers do not send and no log contains. The node shows the
-# browser only what concerns its member.
 
 
 _BODY_BYTES_MAX = 64 << 20
@@ -293,7 +307,7 @@ class WebProxyHandler(BaseHTTPRequestHandler):
         for name, value in response.getheaders():
             if name.lower() not in _NOT_RETURNED:
                 self.send_header(name, value)
-        if response.length is None:  # An response without a length, such as the event stream, ends with the connection.
+        if response.length is None:  # A response without a length, such as the event stream, ends with the connection.
             self.send_header("Connection", "close")
         self.end_headers()
         while piece := response.read1(_PIECE_BYTES):

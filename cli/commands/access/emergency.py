@@ -1,4 +1,23 @@
-"""The break-glass commands of ``caretrace access``: open, co-sign, show and review emergencies."""
+"""The break-glass commands of ``caretrace access``: open, co-sign, show and review emergencies.
+
+An emergency ("case") lets a clinician read one chart for some hours without a consent. Its "words" are the
+justification, encrypted to the patient and the informed members. Another hospital reviews it afterwards. After an
+unjustified one, or while too many wait for their review, a clinician of a *second* hospital must agree. There are two
+ways:
+
+* *Vouching*: the refused clinician reads the number of the refusal to a colleague, who signs an agreement. The first
+  then opens the emergency again.
+* Co-signing: the first signs a file. The second adds a signature within an hour, and sends it.
+
+The clinician is in a hurry, and must know whether the chart is open:
+
+* A repeated command shows the open emergency, and opens no second one.
+* Once the emergency or the verdict is committed, a failed request for more details only adds a warning.
+* The patient's other charts are named, because the emergency does not cover them, and they may list an allergy.
+
+Example: Ben of south is refused, because his last emergency was found unjustified. He calls Dora of east, who runs
+``access vouch`` with his number. Ben repeats his command within 15 minutes, and Pia's trail shows both names.
+"""
 
 import shlex
 import sys

@@ -1,4 +1,22 @@
-"""``caretrace members rekey``: rotates a node's keys."""
+"""``caretrace members rekey``: rotates a node's keys.
+
+A node has three keys: the node key for connections and votes, the service key for its transactions, and the encryption
+key. The member's own officers *appoint* new ones on the ledger, without a vote. From that block on, the old ones are
+invalid. A member must never be left without the keys that the ledger names, so the order is fixed:
+
+1. The *fresh* keys are written to the home's ``next_key_file``. The old encryption key is kept as a *retired* one, for
+   older data.
+2. The command waits until the node has a quorum and is not behind. Others reject its connections after the change, so a
+   node that is behind would never get that block.
+3. The ledger appoints the keys.
+4. They replace the old ones in the home. The operator restarts the node.
+
+After an interruption, the same command finds ``next_key_file``, and compares it with the ledger to learn which steps
+are left. Keys that the ledger has refused are deleted, because they could be stolen and appointed later.
+
+Example: Two officers must sign for north. ``rekey --out`` makes the keys, and writes the transaction to a file. After
+``members sign`` and ``members send``, ``rekey`` finds that the ledger has these keys already, and only installs them.
+"""
 
 import os
 import time
@@ -43,11 +61,6 @@ from cli.service import find_stored_passphrase
 from cli.session import home_of_node
 from node.settings.home import Home, load_config
 from node.settings.membership import MemberCard, load_card, load_genesis
-
-# This needs only the member's own officers. After an interruption, either the old keys or the new ones are in use, and
-# the same command finishes the change. The new keys are on disk before the ledger learns of them, and replace the old
-# ones only after it has appointed them.
-
 
 _KINDS = ("node", "service", "encryption")
 _POLL_INTERVAL_S = 0.1

@@ -98,8 +98,6 @@ from cli.summary import format_count
 from cli.writing import ResultFields, await_commit_result
 
 # --- The file that officers sign --------------------------------------------------------------------------------------
-# Officers sign one after the other, and need no node for it. A body names its signers. So the file has one body for
-# each group of officers that could sign, and the first complete one is sent.
 
 
 _SCHEMA = "caretrace.officers/1"

@@ -1,4 +1,19 @@
-"""The commands of ``caretrace product`` that commission, ship, dispense, implant and recall goods."""
+"""The commands of ``caretrace product`` that commission, ship, dispense, implant and recall goods.
+
+Each command names its packs with the options of ``packs``, and asks the node for an *operation*. The node makes and
+signs the transactions. ``run_operation`` waits for their receipts. To *commission* packs is to register them as their
+manufacturer. A *holding* is the ledger's entry for goods that move together, such as a container or a shipment.
+
+* One operation may need several transactions. The result is about the last, and lists the others.
+* It may need none. An *unverified* pack, whose manufacturer is no member, is only recorded at this node, so that a
+  recall finds its patient.
+* The ledger's transactions hide packs and partners. So the sentence about a result is made from the request, and not
+  from the receipt.
+* Newer options are sent only if they were given, because older nodes do not know them.
+
+Example: ``product dispense`` with a barcode and ``--patient pia`` marks the pack as dispensed on the ledger. Only this
+node learns that Pia has it.
+"""
 
 import time
 from collections.abc import Callable, Mapping, Sequence

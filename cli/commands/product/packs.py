@@ -271,8 +271,6 @@ def goods_options(function: Function) -> Function:
 
 
 # --- Lists of packs ---------------------------------------------------------------------------------------------------
-# A list has one serial number a line, or is a table from a spreadsheet. An ambiguous or damaged list is refused, with
-# the line and the reason, because most commands cannot be undone.
 
 
 _LIST_BYTES_MAX = 16 << 20

@@ -1,4 +1,19 @@
-"""The read-only commands of ``caretrace product``: verification, traces, stock, and DSCSA statements."""
+"""The read-only commands of ``caretrace product``: verification, traces, stock, and DSCSA statements.
+
+A *verdict* says whether a pack may be used. A dishonest node could call a counterfeit genuine, so ``verify`` checks the
+node's proof against the validators' signatures. The other commands show what the node says. A "case" in commands is a
+quarantine.
+
+* A proof shows the pack at one block. The node knows more: who holds the pack, the present time, and local recalls. So
+  it may give a worse verdict than its proof, as ``_UNPROVABLE_VERDICTS`` lists, but never a better one.
+* The proof must be about this very pack, because that of another genuine pack is valid too.
+* There is no proof that a pack does not exist. So "unknown" is the only verdict that may come without one.
+* An old proof may lack a recall, so exit code 0 also needs a recent one.
+* Without a serial number, the proof is only about the lot.
+
+Example: A pharmacy scans a copy of a pack that is still at the wholesaler. The proof says "genuine", because the number
+is. The node says "not-here", which the command accepts, and the exit code is 6.
+"""
 
 from datetime import UTC, datetime
 from pathlib import Path

@@ -1,4 +1,26 @@
-"""The commands of ``caretrace record`` for erasure and legal retention, and the certificate of an erasure."""
+"""The commands of ``caretrace record`` for erasure and legal retention, and the certificate of an erasure.
+
+To erase a record is to destroy its key. The patient requests that on the ledger. Each *holder* of the key then answers:
+it has destroyed the key, or a law (the *basis*) makes it keep the record for a time.
+
+A request covers one record, but the same facts may be in others. So ``erase`` looks for them, and names those that
+stay:
+
+* All *versions* of the record are erased, and older records with the same document, unless the user gives ``--only``.
+  The newest version goes first, because a result whose earlier version alone is erased gets a new version.
+* Its *originals* are the documents and messages that it was converted from. They have other facts too, so they are
+  erased only if the patient says so.
+* *Related* documents replace this one, or are replaced by it. The patient is asked about them at a terminal.
+
+A node that is behind may lack a version. So the command has it confirm that it is up to date, and lists the versions
+again.
+
+The *certificate* has the receipts of the request, the answers and the earlier reads. If they do not fit, none is
+written, because a shortened one would verify and hide readers.
+
+Example: Pia erases a corrected result that came in an HL7 v2 message. The command requests the erasure of both
+versions, and tells her that the message stays unless she adds ``--with-originals``.
+"""
 
 import sys
 from collections.abc import Iterable

@@ -1,4 +1,22 @@
-"""``caretrace record``: lists, corrects, copies and releases clinical records."""
+"""``caretrace record``: lists, corrects, copies and releases clinical records.
+
+A record never changes. A correction (``amend``) is a new record that names the one that it corrects, and together they
+are *versions*. A withdrawal is such a version too. The ledger does not tell the two apart, so only the custodian's node
+can say which it is.
+
+* The *custodian* is the member that has added a record. After a takeover, its successor is the *present* custodian.
+* The *holders* are the custodian and the members that have made a copy (``hold``). A member stays in that list after
+  the patient has *taken back* its copy.
+* To *release* a record is to let the patient read one that a clinician has to explain first.
+* The reasons in a request for a correction and in its refusal are encrypted to the patient, the requester and the
+  custodian. The code calls them "words".
+
+A node that is behind may not know all copies. So ``take-back`` ends the known ones, has the node confirm that it is up
+to date, and looks again.
+
+Example: West has copies of a result and of its correction. ``record take-back`` with either id and ``--from west``
+signs two transactions, one for each version.
+"""
 
 import shlex
 import time

@@ -1,4 +1,22 @@
-"""``caretrace record import``: classifies a patient's FHIR R4 resources, and ingests each as a record."""
+"""``caretrace record import``: classifies a patient's FHIR R4 resources, and ingests each as a record.
+
+``bundle_reader`` reads the file, and ``verify_patient_identity`` checks whose it is. The node then decides for each
+entry whether the hospital has it already. Its ``answer`` is, for example, "different" for a new record, "same",
+"corrected" or "erased". "ask" is a *question*: the entry may be a version of an existing record. It is left out until
+the user gives ``--answer``, because a wrong guess would replace another result.
+
+* The node first gets the identifying keys of all entries, because two entries of one file must not be taken for the
+  same record. It returns a *pairing* for each, which the command hands back unread with the entry.
+* Entries go in batches ("parcels") of at most 8 MiB, each after those that it refers to. So its references can be sent
+  as *links* to their records. A larger entry has a request of its own.
+* Unless the user gives ``--no-wait``, the first transaction is awaited before the next batch. If the hospital may not
+  add records, the ledger then refuses once, and not for each batch.
+* Nothing is added twice, so the remedy for an interruption is to run the command again. Its error lists the records
+  that were sent.
+
+Example: Yesterday's file had a preliminary potassium result. Today's has the final one with the same id, and an
+unchanged allergy. The import adds a correction of the result, and reports that the allergy "was here".
+"""
 
 import shlex
 import time

@@ -1,4 +1,23 @@
-"""``caretrace setup``: connects a hospital's node with its staff, its login provider and its EHR."""
+"""``caretrace setup``: connects a hospital's node with its staff, its login provider and its EHR.
+
+Setup has *parts*, such as ``login`` or ``hl7``, whose steps are in ``steps`` and ``backups``. It runs the part that the
+user names, or else the address, the logins and the EHR. An *unattended* run asks nothing. Unless it names a part, it
+runs each part that has an option.
+
+* Each part is saved as soon as it works, so a later failure loses no earlier answer. At a terminal, a failed part is
+  asked again.
+* Processes restart once, at the end, and only those that need it. An unattended run waits up to a minute if the ledger
+  would halt without this node, because other members may be restarting too.
+* Setup restarts only a service or a background process. For a node that runs in another way, it says what to type.
+* It then runs the checks of ``doctor``, and fails only for a fault of this machine or its settings. A lost quorum is
+  only shown.
+
+The options about patients, such as ``--number-system``, belong to both ``ehr`` and ``hl7``, so they choose neither. If
+no part uses them, they are saved by themselves.
+
+Example: ``setup --unattended --mllp 127.0.0.1:2575 --number-system urn:oid:2.999.1`` runs only ``hl7``. A second run
+changes nothing.
+"""
 
 import time
 from collections.abc import Callable, Mapping
