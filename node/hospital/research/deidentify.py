@@ -6,9 +6,10 @@ module does no I/O, so wallets use it too.
 
 * The patient's ``secret`` for the study gives the pseudonym, the ids, and a *shift* of 1 to 365 days. All shifted dates
   of a patient move back equally, so intervals stay true. The study's plan may ask for years or exact dates instead.
-* Numbers and dates can identify too. Numbers keep four digits, and ages above 89 and dates that tell one do not pass.
-* Leaving something out must not change the meaning. So a record has no extract if its status is unknown, and a dosage,
-  a ratio or a range passes only with all its numbers.
+* Numbers and dates can identify too. Numbers keep four significant digits. Ages above 89 do not pass, nor do dates that
+  would reveal such an age.
+* Leaving something out must not change the meaning. So a record has no extract if its status cannot be passed on, such
+  as one that FHIR does not define. A dosage, a ratio or a range passes only with all its numbers.
 * What a study might miss is counted in ``left_out``, by reason, so that it does not look like an absent finding.
 
 Example: a glucose result of 10 March has a LOINC code, the value 5.43219 mmol/L, and a note with a phone number. With a

@@ -3,8 +3,9 @@
 The ledger stops recalled packs by itself, but does not know which member has them. Two workers do the rest:
 
 * ``RecallReportWorker`` tells the regulators, and the maker unless a regulator has recalled the whole lot. A *report*
-  has a *share* for each series: the numbers of recalled packs that are held and dispensed here. It names no patient.
-  Only the newest report counts, so a new one follows each change, and repeating one does no harm.
+  has a *share* for each series, up to ``REPORT_SERIES_MAX``: the numbers of recalled packs that are held and dispensed
+  here. It names no patient. Only the newest report counts, so a new one follows each change, and repeating one does no
+  harm.
 * ``RecallDispatcher`` calls the listeners, which for example quarantine packs that were made from recalled ones.
   Repeating that does harm, because the member may have cleared those packs since. So the stock store has the block time
   up to which recalls are handled (in names: answered), and the *periods* that this node has missed.

@@ -1,10 +1,10 @@
 """Follows a pack from its maker until now, or until it left this member.
 
-The ledger has no history for each pack, because a pallet moves with one transaction. It has a trail for each *holding*:
-loose stock, a container or a shipment (``contracts.product``). So the tracer works backwards. It finds the pack's last
-holding here, then the transaction that created this holding, and in it the holding that the pack came from, until it
-reaches the commission. That chain is the pack's *way*. A closed container's own trail adds its *moves* inside other
-holdings, and an *answer* is the receipt or refusal of a shipment.
+The ledger does not record the moves of each pack, because a pallet moves with one transaction. It has a trail for each
+*holding*: loose stock, a container or a shipment (``contracts.product``). So the tracer works backwards. It finds the
+pack's last holding here, then the transaction that created this holding, and in it the holding that the pack came from,
+until it reaches the commission. That chain is the pack's *way*. A closed container's own trail adds its *moves* inside
+other holdings, and an *answer* is the receipt or refusal of a shipment.
 
 A step's ``place`` is its block height and index, which order the steps. The ledger does not name the parties of a
 shipment. They come from this member's stock store, so only a member that has had a pack can trace it.

@@ -20,8 +20,8 @@ knows packs only by number, and their holders only by key (docs/spec/contracts/p
 * A recall never ends, and its level 1 is the gravest. A quarantine ends if the maker or a regulator clears it.
 
 Example: a maker commissions 100 units, the run ``[0, 100]``, and ships ``[0, 10]``. Its holding keeps ``[10, 90]``, and
-the shipment is a new holding. A pharmacy's key receives it and dispenses unit 3, which leaves ``[0, 3]`` and ``[4,
-6]``.
+the shipment is a new holding. A pharmacy's key receives it and dispenses unit 3, which leaves ``[0, 3]`` and
+``[4, 6]``.
 """
 
 from collections import defaultdict

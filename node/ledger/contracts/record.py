@@ -8,10 +8,10 @@ The *sponsor* is the patient's own hospital, and a record's *custodian* is the m
 *holders* are the custodian and each member with a copy. A *release* says that a clinician has explained a record to its
 patient.
 
-* The sponsor may add to a chart. Another member needs the patient's consent for the action ``correct``, and for
-  ``share`` to get a copy.
-* A correction (``amend``) is a new record, and the old one stays. Only the newest of these *versions* can be corrected,
-  because of two corrections of one version, one would hide the other.
+* The sponsor may add to a chart. Another member needs the patient's consent for the action ``correct``. To get a copy,
+  any member needs a consent for ``share``.
+* A correction (``amend``) is a new record, and the old one stays. Only the newest of these *versions* can be corrected.
+  If a version had two corrections, one would hide the other.
 * A member is listed as a holder before it gets a copy. So an erasure reaches everybody who may have a key.
 * The ledger cannot delete. To *erase* a record, each holder destroys its data key and says so, or names the law by
   which it must retain the record. The request is final. Afterwards only the patient and their delegates may read a

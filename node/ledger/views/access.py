@@ -11,8 +11,8 @@ This module writes nothing, and answers three questions:
   permit is not certain, and ``may_refuse`` names the holders. Only the patient is told which consent decides.
 * What may one practitioner read in one chart, and until when? ``PractitionerChartRights`` collects the *grounds*:
   consents, a declared treatment and open emergencies. A *grant* is the top provision of a consent or treatment that
-  applies to the practitioner now. ``covers`` decides about one record. Summaries such as ``scope`` and ``granted``
-  ignore exclusions, so they do not show that a record may be read.
+  applies to the practitioner now. ``covers`` decides about one record, such as whether a list shows it. Summaries such
+  as ``scope`` and ``granted`` ignore exclusions, so they do not show that a record may be read.
 
 Example: a patient lets south read for treatment, and excludes records with one label. For a physician of south,
 ``purposes`` has ``TREAT`` and ``forbids`` is false, because the exclusion leaves some records. But ``covers`` is false

@@ -15,9 +15,9 @@ Every node has the whole ledger, but a hospital's staff may see only what concer
 must be among an entry's *parties*, as the section "Whom an entry concerns" defines them. Without a viewer, nothing is
 hidden.
 
-Example: a physician of south requests two records of north's patient in one transaction. North holds one, and east the
-other. The patient's trail has two entries, each with ``together`` 2. North and south see both, and east sees only the
-entry of its record.
+Example: a physician of south requests two records of north's patient in one transaction. North is the custodian of
+both, and east has a copy of one. The patient's trail has two entries, each with ``together`` 2. North and south see
+both, and east sees only the entry of the copied record.
 """
 
 from bisect import bisect_left, bisect_right

@@ -6,12 +6,12 @@ only this member's own operations, and each only once. Nothing here submits a tr
 * The ledger *tracks* (in names: follows) packs of members' products, and containers with an SSCC. A case with a serial
   number of its own also stands for the packs that earlier events put into it.
 * A place or a party belongs to the member whose company prefix begins its GLN. A *partner* is any other member.
-* Without such evidence, times decide: what happened before the goods arrived here was a partner's operation. For
-  packing and shipping, the shipment's time may stand in for the arrival. For other events it may not, because missing
-  damaged or dispensed goods is worse than acting on an old report.
-* What the ledger does not prove is not refused. The event is stored as its sender's *observation*, with a reason. But
-  an event is refused if it names a pack of a tracked product that nobody has commissioned. A recall or a quarantine
-  still applies to its other packs.
+* Times count too. As a rule, an event from before the goods arrived here is a partner's, whatever place it names. For
+  packing and shipping, the shipment's time may stand in for the arrival. For other events it may not, because it is
+  worse to overlook damaged or dispensed goods than to act on an old report.
+* An event that the ledger does not prove is usually stored as its sender's *observation*, with a reason. But it is
+  refused if it reports a condition that it cannot bring about, such as the end of a recall. It is also refused if it
+  names a pack of a tracked product that nobody has commissioned, unless it recalls or quarantines known packs too.
 
 A *holding* is a container, a shipment or loose stock on the ledger (``contracts.product``). The *way* of goods is the
 shipments that brought them here. To find it, the first pack of an event stands for all its packs.

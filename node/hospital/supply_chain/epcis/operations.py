@@ -15,8 +15,9 @@ A file may contain partners' operations too, and may come twice. So ``EventExecu
 | ``UnconfirmedEventError`` | the ledger does not prove it. The caller stores it as an observation |
 | ``SupplyChainError`` | it is incomplete, or this member cannot do it |
 
-The ledger cannot undo a transaction. So an event checks its packs before it dispenses or transforms the first, and a
-transaction that needs an earlier one waits for its commit.
+The ledger refuses what cannot be true, but it does not roll back the earlier transactions of an event. So the node
+checks all packs before it dispenses or transforms the first. A transaction that needs an earlier one waits for its
+commit. ``ShipmentEventBatcher`` combines several events that receive or cancel one shipment.
 
 Example: a pharmacy reports ``receiving`` with the disposition ``damaged``. The node receives the packs, waits for that
 transaction, and then quarantines them, because only then does it hold them.
