@@ -3,11 +3,12 @@
 A section has coded *entries*, which ``cda_entries`` maps to *facts*, and a *narrative*: the text that its author has
 signed. A *passage* is a piece of the narrative, such as a table's row. This module adds what an entry alone lacks:
 
-* Each entry is compared with its passage. If they disagree, the narrative wins, because that is what was signed.
+* An entry is compared with its passage, because that is what was signed. If they disagree about a status, a negation or
+  a medicine's dosage, the coded value gives way.
 * A fact gets the *topics*, or sensitive subjects, of its entry, its passages, and the headings above it. A harmless
   result may be sensitive by the section that it stands in.
-* A section's narrative becomes an *excerpt*, for readers who may not open the whole document. The excerpt *quotes* the
-  section's facts, since it repeats them.
+* A converted section's narrative becomes an *excerpt*, for readers who may not open the whole document. The excerpt
+  *quotes* the section's facts, since it repeats them.
 * Allergies and medicines form *lists*. A list is complete only in a dated summary, and only if its sections have no
   gap, because a complete list marks all earlier entries that it lacks. If there is a discharge list of medicines, only
   that one can be complete. A medicine on an admission list is never active.

@@ -14,7 +14,8 @@ such statement does not stop the others. A fact's key is its id, code and start;
 * A negated allergy without a substance is "no known allergy" of its type.
 * An allergy must not disappear in doubt. One that is negated, but has a reaction or a severity, loses its negation. One
   without a status is active, because R4 requires a status.
-* Many vendors call every medicine ``completed``. That counts only if it ended before the document was written.
+* Many vendors call every medicine ``completed``. That counts only if it ended before the document was written. ``cda``
+  adds that one on an admission list is never active.
 
 Example: a document of 5 May has a medicine with the mood ``EVN`` and the status ``completed``. With an end on 1 May it
 becomes a MedicationStatement that is ``completed``. Without an end, its status is ``unknown``.

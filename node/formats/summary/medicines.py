@@ -6,8 +6,9 @@ because of another. It keeps the medicine current, and adds a *warning* for the 
 
 * A *complete list* claims to have all medicines of its sender. A newer one that ends a stay questions every current
   medicine that it lacks, except ward orders. Any other questions only its own hospital's prescriptions.
-* If some medicines could not be read, no list is said to lack one. An exclusion may hide one unnoticed, so the warning
-  always says "as far as it is shared". Other words would reveal the exclusion.
+* If some medicines could not be read, no list is said to lack one. An exclusion may hide a list's medicine unnoticed.
+  So the warning that a list lacks one always ends with "as far as it is shared": saying that only after an exclusion
+  would reveal it.
 * A *halt* is a stop, a hold or a "do not give". Another hospital's halt is shown whatever its date. A hospital's own
   earlier stop is only history. A ward's routine stop of its own order is only a remark.
 * Two current entries of one substance warn of each other if their names or their doses differ.

@@ -1,8 +1,8 @@
 """Writes the text of a summary's sections.
 
-Many viewers show only this XHTML, so a clinical element that it omits is lost to the reader. Therefore the module lists
-what it does not print, and prints all other elements with their names, also those that it does not know. A value that
-it cannot print, such as an attachment, reads "(see the entry)".
+Many viewers show only this XHTML, so a clinical element that it omits is lost to the reader. Therefore the module omits
+only the elements in ``_NOT_CLINICAL``, and prints all others, also those that it does not know. A value that it cannot
+print, such as an attachment, reads "(see the entry)".
 
 * A *row* has the entries that say the same, and the first stands for all. Each *group* of rows, such as "Not current",
   is a table. ``sections`` decides about rows and groups.

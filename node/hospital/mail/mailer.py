@@ -9,7 +9,8 @@ queued notifications become one message. The *code* that confirms a new address 
 * A notification has its own copy of the address. Before an address changes, the node searches all new blocks. So a
   thief who replaces first the key and then the address cannot redirect the news of the new key.
 * A delegate's right to know is checked again at sending, because the delegation may have ended meanwhile.
-* Reads of one chart by one reader are reported at most once in 30 days. Nobody is told of their own act.
+* Reads of one chart by one reader are reported at most once in 30 days. Nobody is told of their own read. But a patient
+  is told of a new key or a new delegate, because a thief may have signed that.
 * Events older than seven days get no message, and a message that is unsent for seven days is dropped.
 * After a death, only messages about who controls the account are sent, because the death may be a mistake.
 

@@ -193,7 +193,7 @@ class MailError(Exception):
 
 
 class MessageRefusedError(MailError):
-    """The server refused one message. ``reply`` has its SMTP reply, which may name the recipient."""
+    """The server refused one message. ``answer`` has its SMTP reply, which may name the recipient."""
 
     def __init__(self, smtp_code: int, reply: bytes) -> None:
         """Read the server's SMTP reply."""

@@ -11,8 +11,8 @@ it still is. That list is written first, so a crash leaves no MRN that its chart
   the settings, other systems do not count. If such an identifier comes for a second patient, as a family's insurance
   number does, it is *shared*, and belongs to nobody.
 * Ids count only if no MRN with a system is known, because two systems may use one id for different patients.
-* Only a *confirmation* by a person *moves* an MRN to another chart. The other members keep a *tombstone* of the move,
-  so that a restored node can repeat it.
+* Only a *confirmation*, which says who has made it and why, *moves* an MRN to another chart. The other members keep a
+  *tombstone* of the move, so that a restored node can repeat it.
 * An MRN that the EHR has replaced or merged still finds its chart.
 
 The index also keeps keyed digests of the names and birth dates that came with each MRN, its *traits*. They recognise a

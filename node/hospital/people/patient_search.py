@@ -4,12 +4,13 @@ Nobody can list patients: a search needs an MRN, or a name and a birth date. Eac
 responds, so a search that cannot be logged shows nothing. ``who`` is a practitioner's DID as bytes, or the name of a
 person in a staff role as text. A hospital returns at most ten patients. There are three searches:
 
-* At this hospital. The family name is enough, and typing errors are allowed. Such a match is not *exact*.
+* At this hospital. The family name is enough, and typing errors are allowed. A match with a typing error is not
+  *exact*.
 * In an emergency (``everywhere``). This also asks the EHR and the other hospitals, and can register the patients who
   have no chart. Other hospitals need a given name too. One that is not finished gives no response, and is listed as
   *silent*: a partial response would say that it does not know the patient.
-* Before a consent request (a *discovery*). Other hospitals only confirm an exact match who can answer that request, and
-  tell the patient that she was found. They register nobody.
+* Before a consent request (a *discovery*). Other hospitals only confirm an exact match, and only if the patient or a
+  guardian can answer that request. They tell the patient that she was found, and register nobody.
 
 A clinician's searches by MRN alone, and discoveries, have quotas, because somebody could try one value after the other.
 The patients whom a clinician has found are remembered for twelve hours, so that the next pages can name them.

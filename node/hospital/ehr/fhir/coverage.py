@@ -12,7 +12,7 @@ searched yet, may have changed, or is *stale*: last searched more than twice ``r
 * Allergies and medicines are *reread* for each reader if their copy is older than ``fresh_seconds``.
 * A read by id asks for no gaps, so the key's release checks the age instead. An emergency does not wait there.
 * The patient's own access and a study *demand* a sync without any consent. Other readers' gaps ignore these demands,
-  which would reveal them.
+  because a gap would reveal them.
 * For a study, a stale copy is no gap. Otherwise a study too large for its timeout could never be complete.
 
 Example: ``refresh_minutes`` is 60. A reader of Conditions that were copied 90 minutes ago gets them at once, and a

@@ -3,12 +3,12 @@
 A search by a chart's MRNs may find several Patient resources. Those that the EHR has merged form a *group*, with a
 *survivor* and its replaced *duplicates*. ``target.copies`` is the chart's index of what was copied, and from whom.
 
-* Each must match the chart's name and birth date, or be merged with one who does. So a duplicate may have a placeholder
-  name. A group that does not match is a *stranger*: its records are withdrawn, and staff get a problem. If no group
-  matches, nothing is copied.
+* Each Patient must match the chart's name and birth date, or be merged with one who does. So a duplicate may have a
+  placeholder name. A group that does not match is a *stranger*: its records are withdrawn, and staff get a problem. If
+  no group matches, nothing is copied.
 * A duplicate with a chart of its own is not copied into this one. The merge is reported to the master patient index,
   which links the two charts.
-* The EHR does not announce that it has undone a merge. So each pull stores its groups, and the next one notices if two
+* No Patient resource says that a merge was undone. So each pull stores its groups, and the next one notices if two
   patients are no longer in one group.
 * The patient who leaves is *separated*: the chart loses their records, and only then their MRN, so that an interrupted
   separation is repeated. Records that came without an MRN cannot be told apart, so the chart has a gap until staff have

@@ -11,9 +11,9 @@ A *pull* finds the chart's person in the EHR by MRN, searches the types that are
   resource stays the same, so it has a digest of its own.
 * A *problem* says why a kind or a resource is missing or outdated. Readers get it as a gap.
 
-A record is withdrawn only if a read shows that the EHR no longer has it for this patient: a search may leave a resource
-out for many reasons. While the EHR withholds a part of a search, a 404 does not show a deletion, but a 410 does. If the
-FHIR server was replaced, the records that only the former one had stay.
+A pull withdraws a record only if a read shows that the EHR no longer has it for this patient: a search may leave a
+resource out for many reasons. While the EHR withholds a part of a search, a 404 does not show a deletion, but a 410
+does. If the FHIR server was replaced, the records that only the former one had stay.
 
 A failed request becomes a problem of the type or the resources that need it, and the pull goes on. An outage of the
 whole EHR interrupts it. Observations wait if the search for reports fails, because they inherit the reports' labels.

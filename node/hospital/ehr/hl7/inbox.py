@@ -10,8 +10,9 @@ messages run in their order of arrival, and those of different patients run toge
   changes, or when it is sent again. An internal error parks it too, so that one message cannot stop the feed.
 * An *unusable* message cannot be understood, for example because it is damaged. It is parked from the start. If it
   protects a patient, it first gets one turn, to set that protection.
-* Once the inbox is more than half full, it is *crowded*, and takes no more unusable messages, except those that
-  protect. Nor does it take one of a patient who has opted out. Only a gap is kept, so that readers know.
+* Once the inbox is more than half full, it is *crowded*, and takes no more unusable messages. It never takes an
+  unusable message about a patient who has opted out. In both cases only a gap is kept, so that readers know. A message
+  that protects a patient is exempt from both rules.
 * After a start, the worker waits until the node has asked its peers for objections, which a restored node may lack.
 
 Example: a result comes for an MRN that has no chart and cannot get one yet, and is parked. The patient's admission

@@ -10,11 +10,13 @@ is its type in MSH-9, and its *name* is a digest of its content, by which a rese
 * ``withheld``: the patient's state forbids storing it, as after an opt-out, an erasure, or without a consent. If she
   has a chart, what the message takes back is still applied, unless she is forgotten or has closed it: a stopped
   medicine must not stay active. If an opt-out or a protection may end later, a gap is kept for that time.
-* ``discarded``: its kind is not in ``source.mllp_store``. Readers get a gap, and the operator a problem.
-* ``ignored`` and ``event_only``: it has nothing to store.
+* ``discarded``: its kind is not in ``source.mllp_store``, and the EHR has no FHIR server. Readers get a gap, and the
+  operator a problem.
+* ``ignored`` and ``event_only``: it has nothing to store, or the EHR's FHIR server provides that kind.
 
-If the patient has no chart yet, or her identity is in doubt, an error keeps the message in the inbox. A message that
-calls a result another patient's is converted before it leaves: until then, only the inbox withholds that result.
+If the patient has no chart and cannot get one yet, or her identity is in doubt, an error keeps the message in the
+inbox. A message that calls a result another patient's is converted before it leaves: until then, only the inbox
+withholds that result.
 
 Example: only ORU is stored, and the EHR has no FHIR server. A result is ``stored``, and its resend is ``repeated``. A
 prescription in an RDE is ``discarded``, so the chart's medicines have a gap until it is sent again and stored.

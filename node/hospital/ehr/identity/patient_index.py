@@ -14,9 +14,9 @@ ledger, other stores and other hospitals. ``docs/spec/identity.md`` has the rule
 * An MRN is *held* while the EHR seems to describe another person under it. Visits during a hold count only if the
   person turns out to be the same.
 
-Example: the EHR merges MRN 17 into MRN 23, and both have charts. They become a match, and a chart at South that matches
-17 now matches 23 too. A result arrives. Then the EHR undoes the merge: the two charts become ``distinct``, 23 loses its
-match at South, and the result is withheld.
+Example: the EHR merges MRN 17 into MRN 23, and both have unclaimed charts. They become a match, and a chart at South
+that matches 17 now matches 23 too. A result arrives. Then the EHR undoes the merge: the two charts become ``distinct``,
+23 loses its match at South, and the result is withheld.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence

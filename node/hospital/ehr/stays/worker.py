@@ -13,8 +13,8 @@ not know:
 
 * A treatment that no visit or declaration explains is *adopted*, and counts like a declaration. Otherwise a restore
   would lock the clinicians out.
-* If the ledger's treatment has ended, or ends earlier than expected, the row's declaration and earlier visits no longer
-  count. Otherwise a restore would open the chart again.
+* If the ledger's treatment was ended or shortened, and has not simply run out, the row's declaration and earlier visits
+  no longer count. Otherwise a restore would open the chart again.
 
 After a start, no review runs until the ledger is current, and the node has asked its peers for opt-outs and
 protections.

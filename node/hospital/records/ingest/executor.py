@@ -294,7 +294,7 @@ class IngestExecutor:
     ) -> None:
         """Register the content of a version as a new record, and wait for its commit.
 
-        If the old record is excluded (``is_blocked_by_erasure``), the exclusion also covers the new one.
+        If the old record is excluded (``is_excluded``), the exclusion also covers the new one.
 
         Raises:
             IngestError: the ledger has refused it, or has not decided in time.
