@@ -12,7 +12,9 @@ from caretrace.protocol.consent import Exclude, Provision
 from caretrace.protocol.members import Upgrade
 from caretrace.protocol.people import ChooseMember, Delegate, EndDelegation
 from caretrace.protocol.study import (
+    PLAIN_PLAN,
     WITHDRAWALS_MAX,
+    AmendStudy,
     CountParticipants,
     SetResearchRule,
     SetSealedRule,
@@ -33,7 +35,7 @@ from node.ledger.views.rendering import format_time_ms
 from tests.support.fixtures.encrypted_rules_fixtures import Sealing
 from tests.support.governance_ledger import vote_out
 from tests.support.live_node import sealing_secret
-from tests.support.research_ledger import ASTHMA, DIABETES, DS, GRU, rule
+from tests.support.research_ledger import ASTHMA, DIABETES, DS, GRU, NPUNCU, rule
 from tests.support.small_ledger import Actor, service
 from tests.support.state_reads import state_reads
 
@@ -242,6 +244,22 @@ async def test_a_count_never_shows_that_one_patient_has_joined_or_left(world: Se
     assert await world.counted(study) == [4]
     for call in (CountParticipants(study, 1, 1, 4), CountParticipants(study, 1, world.ledger.ledger.head.height, 7)):
         assert world.do("study.count", call, [service("north")]).code == "study.count_impossible"
+
+
+async def test_after_an_amendment_no_patient_counts_whose_rule_has_locked_the_study_out(world: Sealing) -> None:
+    study = world.approved()
+    people = world.patients(5)
+    for patient in people[:2]:
+        world.seal(rule(modifiers=(NPUNCU,)), patient)
+    amendment = AmendStudy(study, world.terms(modifiers=(NPUNCU,)), PLAIN_PLAN, asks_again=False)
+    assert world.do("study.amend", amendment, [world.ren], "south").code == "ok"
+    assert world.approve(study, 2).code == "ok"
+
+    world.seal(rule(), people[2])
+    for patient in people[3:]:
+        world.seal(rule(**ON_DIABETES), patient)
+
+    assert await world.counted(study) == [1]
 
 
 async def test_a_start_and_a_further_count_read_no_more_with_ten_times_the_rules(world: Sealing) -> None:
