@@ -47,7 +47,7 @@ CARRIER_LENGTH_MAX = 2048
 GROUP_SEPARATOR = "\x1d"
 """The character that scanners send for the symbol FNC1, which ends an element of variable length."""
 
-_SYMBOLOGY = re.compile(r"\](?:C1|d2|e0|Q3|J1)")
+_SYMBOLOGY = re.compile(r"\A\](?:C1|d2|e0|Q3|J1)")
 _BRACKETED = re.compile(r"(?<!\\)\(([0-9]{2,4})\)")
 _VALUE = re.compile(r"""[!"%&'()*+,\-./0-9:;<=>?A-Z_a-z]{1,90}""")
 _LINK = re.compile(r"https?://", re.IGNORECASE)
@@ -90,7 +90,7 @@ def read_carrier(text: str) -> Elements:
     text = text.strip(" \r\n")
     if text.startswith("("):
         return _checked_elements(_printed(text))
-    return _checked_elements(_scanned(_SYMBOLOGY.sub("", text, count=1).lstrip(GROUP_SEPARATOR)))
+    return _checked_elements(_scanned(_SYMBOLOGY.sub("", text).lstrip(GROUP_SEPARATOR)))
 
 
 def printed(elements: Elements) -> str:

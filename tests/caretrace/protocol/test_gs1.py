@@ -144,6 +144,7 @@ def test_a_device_is_known_by_any_carrier_of_its_udi() -> None:
         "(21)",
         "(x)1(01)09506000134352",
         "0109506000134352ab12",
+        "010950600013435221AB]C1CD",
         "https://example.com/01/09506000134352/99/1",
         "https://example.com/products/aspirin",
         "http://[::1",
