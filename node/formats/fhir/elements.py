@@ -310,7 +310,9 @@ def parse_day(text: str, path: str, *, is_end: bool) -> int:
     if found is None:
         raise FhirError("fhir.not_enforced", path, "only days are supported: YYYY, YYYY-MM or YYYY-MM-DD")
     year, month, day = (int(part) if part else 0 for part in found.groups())
-    month = month or (12 if is_end else 1)
+    # Some systems write 00 for an unknown part. A day of an unknown month is no date.
+    if not day:
+        month = month or (12 if is_end else 1)
     try:
         day = day or (monthrange(year, month)[1] if is_end else 1)
         date(year, month, day)

@@ -192,6 +192,7 @@ def test_a_consent_that_says_more_than_is_enforced_is_refused_by_the_elements_na
             "actor[0].role",
         ),
         ({"period": {"end": "2022-02-30"}}, "fhir.invalid", "period.end"),
+        ({"period": {"end": "2022-00-15"}}, "fhir.invalid", "period.end"),
         ({"period": {"end": "2022-02-03T10:00:00"}}, "fhir.invalid", "period.end"),
         ({"dataPeriod": {"end": "2022-02-03T10:00:00Z"}}, "fhir.not_enforced", "dataPeriod.end"),
         ({"provision": [{"type": "deny", "code": [{}]}]}, "fhir.not_enforced", "provision[0].code"),
