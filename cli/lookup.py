@@ -6,8 +6,8 @@ the hospital's name as an argument.
 Ending one right leaves the others in force, which a patient may not expect. So the functions ``with_*`` add to a
 command's result what remains, each right with the command that ends it:
 
-* after the end of a consent or an exclusion, the others that name the same people. One for a hospital, a role or a care
-  team may include them too, which only gets a note.
+* after the end of a consent or an exclusion, the others that name the same people. A rule for a hospital, a role or a
+  care team may include these people too. A note only says that.
 * after the end of a delegation, the consents and exclusions that the delegate has made.
 * after a change of keys, the delegates, their consents, and who may recover the key. A thief of the old key may have
   added them.

@@ -13,8 +13,8 @@ made in two steps:
 2. The keeper replaces them with tags. Request and response are encrypted, so another hospital's node in between does
    not learn the topic. Through such a node, the patient or a delegate must sign the request.
 
-Nodes up to release 0.4.0 are asked for each tag in the clear. So is the node before protocol version 3, while the
-keeper is offline. From that version on, a rule with labels must wait for the keeper.
+Nodes up to release 0.4.0 are asked for each tag in the clear. Before protocol version 3, the client also asks its node
+that way while the keeper is offline. From that version on, a rule with labels must wait for the keeper.
 
 Example: ``--to south --except PSY --except ben`` permits south, with two denials within it. One has the tags of
 psychiatric records, and the other has Ben's DID.

@@ -6,9 +6,9 @@ The outbox is a folder in the wallet (docs/spec/wallet.md). An entry is "waiting
 restriction is signed again unasked. Anything else is signed again only if the user *insists*, because they may have
 changed their mind.
 
-A transaction must take effect only once, but "not found" proves little: the node may be behind, or lack old blocks.
-That is enough for a revocation, because the ledger refuses a second one. A second grant or exclusion would count. So
-these are signed again only after three checks, in this order:
+A transaction must take effect only once, but "not found" proves little: the node may be behind, or lack old blocks. A
+revocation can still be signed again at once, because the ledger refuses a second one. A second grant or exclusion would
+count. So these are signed again only after three checks, in this order:
 
 1. The first can no longer be committed: the node has a block that is later than its expiry, or its signer's key was
    replaced.

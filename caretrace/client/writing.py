@@ -10,7 +10,8 @@ told that it is not yet in force.
 * A transaction is stored before it is sent, so that a later command can finish it. ``_NOT_KEPT`` has the exceptions.
 * A command that repeats a waiting transaction makes no second one. A late one is kept after its commit too, because
   people repeat a command after an outage.
-* A transaction that the ledger has refused is removed. If a full node refuses a new one, only a restriction stays.
+* A transaction that the ledger has refused is removed. So is a new one for which the node's mempool has no room, unless
+  it is a restriction.
 * A wallet that cannot be written does not prevent a revocation, which is then sent only once.
 
 ``commit`` does not use the outbox, and ``commit_each`` uses it only for restrictions.

@@ -1,8 +1,8 @@
 """``caretrace backup``: creates, lists, downloads and verifies a node's encrypted backups.
 
 These commands work on files, so the node may run or be stopped. ``node.hospital.backup`` does the work. A *set* is one
-backup, and the sets of a folder share their files. A *recipient* is a public key to which they are encrypted, so making
-a backup needs no secret. The *archive* in the same folder has the ledger's blocks.
+backup, and the sets of a folder share the files of their records. A *recipient* is a public key to which a set is
+encrypted, so making a backup needs no secret. The *archive* in the same folder has the ledger's blocks.
 
 * ``create`` has two halves: first the records and keys, which other members cannot replace, and then the archive. If
   only the archive fails, the backup still counts, with a warning.

@@ -9,9 +9,9 @@ later block (docs/spec/receipt.md). ``verify`` recognises five kinds of file by 
 * the proof of a pack's status.
 * the certificate of an erasure.
 
-The other commands fetch the first three kinds, and verify each before they write it. ``verify`` asks a node only if the
-user names one, so an auditor can work offline. Without the epochs it cannot know whether a reopening of the ledger has
-dropped the block.
+The other commands fetch the first three kinds, and verify each before they write it. ``verify`` needs no node, so an
+auditor can work offline. The epochs come from ``--epochs``, or from a node that the user names. Without them it cannot
+know whether a reopening of the ledger has dropped the block.
 
 Example: ``receipt state member north`` proves the value under the key ``member/north``. For consents and people, the
 key ends with the 32 bytes of the id instead.

@@ -13,7 +13,7 @@ them. Then it sends:
 
 1. for each patient, the Patient and an *inventory* of what the export has about them. The response has their
    *standing*: whether they have a chart, were registered, or are left out.
-2. the resources of each patient who is not left out, in batches.
+2. right after that, the patient's resources in batches, unless the patient is left out.
 3. the resources that the export reports as deleted.
 4. a report of what the export has covered.
 

@@ -6,7 +6,8 @@ address. Therefore:
 
 * Every request that is passed on needs a session cookie. A browser gets it for the one-time code in the address that
   the command prints.
-* The code is in the address's fragment, which browsers do not send and no log contains. A small entry page posts it.
+* The code is in the address's fragment, which browsers do not send, so no log of requests has it. A small entry page
+  posts it.
 * A request with another ``Host`` or ``Origin`` is refused, because a web site could resolve its own name to this
   machine, or send forms here.
 * Only listed headers are passed on. The relay itself adds the one that limits the node's responses to what concerns its

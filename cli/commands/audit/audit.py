@@ -1,9 +1,9 @@
 """``caretrace audit``: who saw what, when, why and under which consent, and the proof that no entry is missing.
 
 A *trail* is the ledger's entries about a patient, a record or a practitioner. Hospitals' own access logs are not in it.
-``audit patient`` adds their access events (``--looks``) from ``cli.access_log``. ``caretrace.client.trail`` fetches and
-verifies a trail, and ``cli.trail_formats`` writes it. Only ``audit patient --prove`` verifies a trail; findings and
-disclosures rely on the node.
+``audit patient`` adds their access events from ``cli.access_log``, and ``--looks`` shows only who has looked.
+``caretrace.client.trail`` fetches and verifies a trail, and ``cli.trail_formats`` writes it. Only
+``audit patient --prove`` verifies a trail; findings and disclosures rely on the node.
 
 A "read" entry is a *permit*, which is valid until a certain time. It is *served* once the record's custodian has
 released the key, and *received* once the reader has confirmed that. The reports draw two kinds of conclusion:

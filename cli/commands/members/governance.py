@@ -1,17 +1,17 @@
 """``caretrace members propose``, ``proposals`` and ``vote``: votes on admissions, roles and upgrades.
 
-A *proposal* names one *change*, such as a new member. It counts as its proposer's approval, and takes effect with the
-vote that completes the quorum. A member signs with its organisation's key or its officers' keys, which
-``cli.commands.members.transactions`` handles. A proposer withdraws by voting against its own proposal, from protocol
-version 8 on.
+A *proposal* names one *change*, such as a new member. It counts as its proposer's approval, and is accepted with the
+vote that completes the quorum. Some changes, such as an upgrade, take effect later. A member signs with its
+organisation's key or its officers' keys, which ``cli.commands.members.transactions`` handles. A proposer withdraws by
+voting against its own proposal, from protocol version 8 on.
 
 The ledger decides whether a proposal is valid. A vote cannot be taken back, so these commands first check what the
-ledger cannot know:
+ledger does not:
 
 * A quorum of the new validators must be reachable. Otherwise the network would stop, and nobody could vote to undo the
   change. This node may itself be cut off, so ``--force`` skips the check.
-* A new member's *card* has its public keys. At a terminal, the operator compares the card's words with that member
-  before signing, because a card could be replaced on its way.
+* A new member's *card* has its public keys, and its *words* are a fingerprint to read aloud. At a terminal, the
+  operator compares them with that member before signing, because a card could be replaced on its way.
 * Evidence must be against the member that the proposal is about. The ledger accepts any 32 bytes.
 * A member is *left behind* by an upgrade if its release does not support the new version. Proposers and voters are told
   who that is.

@@ -1,8 +1,9 @@
 """``caretrace members rekey``: rotates a node's keys.
 
 A node has three keys: the node key for connections and votes, the service key for its transactions, and the encryption
-key. The member's own officers *appoint* new ones on the ledger, without a vote. From that block on, the old ones are
-invalid. A member must never be left without the keys that the ledger names, so the order is fixed:
+key. The member's organisation key, or the officers who sign for it, *appoint* new ones on the ledger, without a vote.
+From that block on, the old ones are invalid. A member must never be left without the keys that the ledger names, so the
+order is fixed:
 
 1. The *fresh* keys are written to the home's ``next_key_file``. The old encryption key is kept as a *retired* one, for
    older data.

@@ -6,8 +6,8 @@ keys of the next epoch (docs/spec/epochs.md). Stored names and output call it "r
 that is signed.
 
 There are three steps, and each can be repeated: one member writes a draft, the organisations sign copies of it in any
-order, and each operator applies the signed file. It needs the organisation keys of a quorum of the old validators. So a
-member whose node is lost can still sign.
+order, and each operator applies the signed file. The next epoch begins only after a quorum of the old validators has
+signed. They use their organisation keys, so a member whose node is lost can still sign.
 
 The danger is a fork, and these rules guard against it:
 
@@ -19,8 +19,8 @@ The danger is a fork, and these rules guard against it:
   ``KEY.recoveries``, remembers which.
 
 Example: Of four validators, east and west have lost their machines. Both make new homes, and north drafts with their
-cards (``--new-keys``). North, south and east sign. Each operator applies the file, and the next epoch has all four
-again.
+*cards*, the files with their new public keys (``--new-keys``). North, south and east sign. Each operator applies the
+file, and the next epoch has all four again.
 """
 
 import os

@@ -10,11 +10,10 @@ patient's, and answers with a *standing*:
 * "known": the hospital knows the patient by them. The import goes on.
 * "first": the patient has no MRN yet. A person at a terminal is asked. A script goes on, with a note that nobody has
   confirmed it.
-* "unfamiliar": the patient has other MRNs. Somebody must confirm, at the terminal or with ``--confirm MRN``. So must
-  they if the node finds another name or birth date.
+* "unfamiliar": the patient has other MRNs. Somebody must confirm, at the terminal or with ``--confirm MRN``.
 
-An MRN of another patient is refused, even with ``--confirm``. The file's MRNs are stored only after these checks, and
-never by a dry run.
+A confirmation is also needed if the node finds another name or birth date. An MRN of another patient is refused, even
+with ``--confirm``. The file's MRNs are stored only after these checks, and never by a dry run.
 
 Example: A file with Pia's MRN 4711 was imported for Eve by mistake. Pia's next file is now refused for Pia. ``patient
 move-number 4711 --to pia --reason typo`` moves the MRN, with the records that came under it.

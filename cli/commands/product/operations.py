@@ -1,8 +1,9 @@
-"""The commands of ``caretrace product`` that commission, ship, dispense, implant and recall goods.
+"""The commands of ``caretrace product`` that commission, ship, dispense, implant and quarantine goods.
 
-Each command names its packs with the options of ``packs``, and asks the node for an *operation*. The node makes and
-signs the transactions. ``run_operation`` waits for their receipts. To *commission* packs is to register them as their
-manufacturer. A *holding* is the ledger's entry for goods that move together, such as a container or a shipment.
+Most commands name their packs with the options of the module ``packs``, and ask the node for an *operation*. The node
+makes and signs the transactions. ``run_operation`` waits for their receipts. To *commission* packs is to register them
+as their manufacturer. A *holding* is the ledger's entry for goods that move together, such as a container or a
+shipment.
 
 * One operation may need several transactions. The result is about the last, and lists the others.
 * It may need none. An *unverified* pack, whose manufacturer is no member, is only recorded at this node, so that a

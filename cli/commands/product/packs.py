@@ -1,12 +1,13 @@
 """How users name packs and containers: by options, by a barcode, or by a list from a spreadsheet.
 
 A *GTIN* is the number of a product, and a *serial number* names one pack of it. An *SSCC* names a container, and an
-*EPC* is such an identifier as a URN. A barcode has numbered fields: 00 is the SSCC, 01 the GTIN, 10 the lot, 17 the
-expiry, and 21 the serial number. The decorators here turn several options into one argument of a command. The node
-reads a single barcode, because it can correct what a scanner has changed.
+*EPC* writes the number of a pack or a container as a URN. A barcode has numbered fields: 00 is the SSCC, 01 the GTIN,
+10 the lot, 17 the expiry, and 21 the serial number. The decorators here turn several options into one argument of a
+command. The barcode of ``--udi`` is sent to the node, which can correct what a scanner has changed. Those in a list are
+read here.
 
-Most commands cannot be undone, and spreadsheets silently change numbers. So a list is refused, with its line, instead
-of being repaired:
+Spreadsheets silently change numbers, and a command would then act on the wrong packs. So a doubtful list is refused,
+with its line, instead of being repaired:
 
 * A file is a *table* if one of its first lines names a column of serial numbers or barcodes. Otherwise each line is one
   pack.

@@ -15,8 +15,8 @@ stay:
 A node that is behind may lack a version. So the command has it confirm that it is up to date, and lists the versions
 again.
 
-The *certificate* has the receipts of the request, the answers and the earlier reads. If they do not fit, none is
-written, because a shortened one would verify and hide readers.
+The *certificate* has the receipts of the request, the answers and the earlier reads. If they are too many or too large,
+no certificate is written, because a shortened one would verify and hide readers.
 
 Example: Pia erases a corrected result that came in an HL7 v2 message. The command requests the erasure of both
 versions, and tells her that the message stays unless she adds ``--with-originals``.

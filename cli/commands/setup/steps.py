@@ -5,8 +5,8 @@ A step is a function ``configure_*``, which returns a sentence about its result.
 try them at the real provider or EHR. ``save`` writes them, and its keyword arguments go to ``gateway.toml``. A step
 that fails before that leaves both files as they were.
 
-* Each question names the option that answers it, so a script takes the same steps as a person. The answer ``none``
-  arrives as an empty text.
+* Each question for a value names the option that answers it, so a script takes the same steps as a person. The answer
+  ``none`` arrives as an empty text.
 * The default of a question is the current setting, if there is one. So a step can be repeated to change one value.
 * Certificates and secrets are copied to where the services can read them, because these may run as other users.
 * A check is (subject, state, detail, remedy). The state "bad" ends the step; any other but "good" is only shown.
