@@ -58,6 +58,14 @@ def _call(method: str, *arguments) -> ast.Call:
     return ast.Call(function, [each if isinstance(each, ast.AST) else ast.Constant(each) for each in arguments], [])
 
 
+def _is_empty_literal(node: ast.expr) -> bool:
+    """A default, as in ``names or []``, is no condition."""
+    try:
+        return not ast.literal_eval(node)
+    except (ValueError, TypeError):
+        return False
+
+
 class _SwitchInserter(ast.NodeTransformer):
     """Changes only the bodies of functions, because the rest of a module runs before any switch is on."""
 
@@ -98,7 +106,8 @@ class _SwitchInserter(ast.NodeTransformer):
         return node
 
     def visit_BoolOp(self, node):
-        node.values = [self._forced(each, isinstance(node.op, ast.And)) for each in node.values]
+        is_and = isinstance(node.op, ast.And)
+        node.values = [each if _is_empty_literal(each) else self._forced(each, is_and) for each in node.values]
         return node
 
     def visit_If(self, node):

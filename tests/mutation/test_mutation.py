@@ -55,6 +55,12 @@ def test_a_check_can_be_left_out():
     assert rule(-1, "passed") == "passed"
 
 
+def test_an_empty_default_is_no_condition():
+    _, board = mutants_of("return a or {}")
+
+    assert [each.name for each in board.mutants] == ["rule: `a` is never true"]
+
+
 def test_a_run_that_cannot_notice_a_mutant_does_not_reach_it():
     rule, board = mutants_of("return a < b")
 
