@@ -95,8 +95,8 @@ class ConsentDraftStore:
         Raises:
             TooManyDraftsError: the patient has too many drafts.
         """
+        self._delete_expired(now_s)
         with self._lock, self._database as database:
-            database.execute("delete from drafts where made_s < ?", (now_s - DRAFT_S,))
             (count,) = database.execute("select count(*) from drafts where patient = ?", (patient,)).fetchone()
             if count >= PER_PATIENT_MAX:
                 raise TooManyDraftsError
@@ -107,18 +107,24 @@ class ConsentDraftStore:
             row = (draft["id"], patient, now_s, msgspec.json.encode(draft).decode())
             database.execute("insert into drafts values (?, ?, ?, ?)", row)
 
-    def get(self, name: str) -> Resource | None:
+    def get(self, name: str, now_s: int) -> Resource | None:
         """Return a draft by its id."""
+        self._delete_expired(now_s)
         with self._lock:
             found = self._database.execute("select resource from drafts where id = ?", (name,)).fetchone()
         return msgspec.json.decode(found[0], type=Resource) if found else None
 
-    def list_for_patient(self, patient: str) -> list[Resource]:
+    def list_for_patient(self, patient: str, now_s: int) -> list[Resource]:
         """Return a patient's drafts, newest first."""
+        self._delete_expired(now_s)
         query = "select resource from drafts where patient = ? order by made_s desc, id"
         with self._lock:
             rows = self._database.execute(query, (patient,)).fetchall()
         return [msgspec.json.decode(row[0], type=Resource) for row in rows]
+
+    def _delete_expired(self, now_s: int) -> None:
+        with self._lock, self._database as database:
+            database.execute("delete from drafts where made_s < ?", (now_s - DRAFT_S,))
 
     def close(self) -> None:
         """Close the file."""
@@ -180,7 +186,7 @@ class ConsentHandlers:
         """Return a draft, or a consent on the ledger."""
         if not request.id.startswith(DRAFT_PREFIX):
             return fhir_response(await request.get(f"/fhir/Consent/{quote(request.id, safe='')}", Json))
-        draft = await trio.to_thread.run_sync(self._drafts.get, request.id)
+        draft = await trio.to_thread.run_sync(self._drafts.get, request.id, request.now_ms // 1000)
         if draft is None:
             raise ProblemError(404, "consent.not_found", "there is no such draft here")
         shown, headers = await _shown(request, draft)
@@ -198,7 +204,7 @@ class ConsentHandlers:
             detail = f"{', '.join(unknown)}: the status must be proposed, active or inactive"
             raise ProblemError(400, "fhir.not_enforced", detail, field="status")
         drafts = (
-            await trio.to_thread.run_sync(self._drafts.list_for_patient, patient.patient)
+            await trio.to_thread.run_sync(self._drafts.list_for_patient, patient.patient, request.now_ms // 1000)
             if _PROPOSED in statuses
             else []
         )

@@ -8,6 +8,7 @@ import pytest
 from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import parse_typed_id
 from caretrace.protocol.consent import AnswerRequest
+from node.servers.gateway import consent
 from tests.support.fhir_gateways import DID, LAB, LABORATORY, PIA, Hospital
 from tests.support.fhir_profiles import faults
 from tests.support.json_views import list_requests
@@ -79,3 +80,20 @@ async def test_a_narrative_that_the_client_has_generated_does_not_hide_the_answe
     text = {"status": "generated", "div": '<div xmlns="http://www.w3.org/1999/xhtml">Consent</div>'}
 
     assert state_of(await south.send("ito", "POST", "/Consent", json=draft() | {"text": text})) == "open"
+
+
+@pytest.mark.parametrize("first", ["read", "search"])
+async def test_an_expired_draft_is_gone_although_no_other_was_made_since(
+    south: Hospital, monkeypatch: pytest.MonkeyPatch, first: str
+) -> None:
+    patient = await south.create_patient("4711")
+    made = await south.ask("ito", "POST", "/Consent", 201, json=draft())
+    search = f"/Consent?patient=Patient/{patient}&status=proposed"
+    assert made["id"] in (await south.send("ito", "GET", search)).text
+
+    # Ninety days on the clock would also end the logins.
+    monkeypatch.setattr(consent, "DRAFT_S", -1)
+
+    if first == "search":
+        assert "entry" not in await south.ask("ito", "GET", search)
+    await south.ask("ito", "GET", f"/Consent/{made['id']}", 404)
