@@ -45,6 +45,7 @@ CONTENTS = {
         "docs/performance",
         "docs/scaling",
         "docs/adr/README",
+        "Contributing in short <CONTRIBUTING>",
         "docs/contributing",
         "SECURITY",
     ],
