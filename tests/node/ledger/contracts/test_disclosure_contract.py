@@ -13,7 +13,9 @@ from caretrace.protocol.consent import Revoke
 from caretrace.protocol.emergency import WORDS_SEALED_BYTES, SealedWords
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.people import Delegate
+from node.ledger.contracts import access_decisions
 from node.ledger.contracts.entries import ACCESSES, USES
+from node.ledger.contracts.rule import ContractError
 from node.ledger.execution.includable import AdmissionError, check_method_in_protocol_version
 from node.ledger.views.disclosure import StateWithDisclosurePermits, disclosed_access_ids_by_prefix
 from storage.blocks import height_key
@@ -103,6 +105,7 @@ def test_break_glass_access_discloses_only_its_categories(story: Glass) -> None:
         ("north", None, "south", "signers.count"),
         ("north", "south", "south", "access.not_custodian"),
         ("east", "east", "south", "access.not_custodian"),
+        ("nobody", "north", "south", "access.not_custodian"),
         ("north", "north", "north", "access.other_payer"),
     ],
 )
@@ -131,6 +134,33 @@ def test_another_patient_needs_a_delegation(story: Story) -> None:
     story.do("identity.delegate", Delegate(dora.key, ("read",), story.time_s + 3600), [story.pia])
 
     assert story.do("access.disclose", *read).code == "ok"
+
+
+@pytest.mark.parametrize(
+    ("is_patient", "count", "code"), [(False, 2, "ok"), (False, 3, "access.too_many"), (True, 3, "ok")]
+)
+def test_records_times_provisions_are_limited_unless_the_patient_asks(
+    story: Story, monkeypatch, is_patient, count, code
+) -> None:
+    story.grant(provision(members=("north", "south"), purposes=("TREAT",)))
+    records = tuple(story.add_record("laboratory") for _ in range(count))
+    monkeypatch.setattr(access_decisions, "PROVISIONS_PER_MEMBER_MAX", 2)
+    reader, purpose, payer = (story.pia, "PATRQT", "north") if is_patient else (story.ben, "TREAT", "south")
+
+    outcome = story.do("access.disclose", DiscloseRecords(records, "north", purpose), [reader, service("north")], payer)
+
+    assert outcome.code == code
+
+
+@pytest.mark.parametrize(("case", "field"), [(None, "records[0]"), (bytes(32), "case")])
+def test_a_refusal_names_the_place_of_its_record_or_else_its_own_field(story: Story, case, field) -> None:
+    story.grant(RESULTS)
+    by_no_holder = DiscloseRecords((story.record,), "east", "ETREAT" if case else "TREAT", case)
+
+    with pytest.raises(ContractError) as refusal:
+        story.apply(story.sign("access.disclose", by_no_holder, [story.ben, service("east")], "south"))
+
+    assert refusal.value.field == field
 
 
 def test_version_5_has_no_disclosures() -> None:

@@ -1,3 +1,5 @@
+import pytest
+
 from caretrace.protocol.block import Outcome
 from caretrace.protocol.own_log import LogSealed, SealLog, seal_id
 from node.ledger.contracts.log_checkpoints import LOG_CHECKPOINTS
@@ -23,6 +25,16 @@ def test_each_member_seals_in_order_and_at_most_once_in_50_minutes() -> None:
         LOG_CHECKPOINTS.get(story.ledger.state, "north").number,
         LOG_CHECKPOINTS.get(story.ledger.state, "south").number,
     ) == (1, 0)
+
+
+@pytest.mark.parametrize(("pause_ms", "code"), [(50 * 60_000 - 1, "log.too_soon"), (50 * 60_000, "ok")])
+def test_exactly_50_minutes_are_enough(pause_ms: int, code: str) -> None:
+    story = Story()
+    seal(story, 0)
+    due_ms = LOG_CHECKPOINTS.get(story.ledger.state, "north").time_ms + pause_ms
+    story.time_ms = due_ms - 1000  # The next block comes a second later.
+
+    assert seal(story, 1).code == code
 
 
 def test_only_the_service_key_seals() -> None:
