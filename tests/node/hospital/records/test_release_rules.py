@@ -16,7 +16,7 @@ from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.transaction import derived_id
 from caretrace.protocol.treatment import BY_CLAIM, DeclareTreatment
 from node.hospital.people.person import RelatedCharts
-from node.hospital.records.release.release_policy import RecordReleasePolicy, refusal_for_reader
+from node.hospital.records.release.release_policy import RecordReleasePolicy, refusal_for_reader, refusal_message
 from node.ledger.contracts.access_decisions import build_read_request
 from node.ledger.contracts.entries import ACCESSES, PEOPLE, RECORDS
 from node.ledger.contracts.policy import RecordFacts
@@ -186,9 +186,11 @@ REASONS = {
     "ccda": lambda _: {"is_original": True},
     "excluded": lambda world: {"facts": world.in_an_excluded_report()},
     "perhaps_excluded": perhaps_excluded,
+    "excluded_despite_doubt": lambda world: {"facts": replace(world.in_an_excluded_report(), doubtful=(b"d" * 32,))},
     "of_an_excluded_original": of_an_excluded_original,
     "of_two_originals": of_two_originals,
     "of_a_doubtful_original": of_a_doubtful_original,
+    "also_of_a_doubtful_original": lambda world: {"through_originals": (perhaps_excluded(world)["facts"], FEBRUARY)},
     "from_july": consent_from_july,
     "opt_out": lambda world: {"objected_ms": world.time_ms + 1},
     "keyless_opt_out": lambda world: {"objected_ms": world.time_ms + 1, "closed": "registration.objected"},
@@ -198,6 +200,9 @@ REASONS = {
     "linked": lambda _: {"related_charts": RelatedCharts(linked=(OTHER_CHART.key,))},
     "possible": lambda _: {"related_charts": RelatedCharts(possible=(OTHER_CHART.key,))},
     "unanswered": lambda _: {"related_charts": RelatedCharts(unanswered=frozenset({"west"}))},
+    "linked_unanswered": lambda _: {
+        "related_charts": RelatedCharts(linked=(OTHER_CHART.key,), unanswered=frozenset({"west"}))
+    },
     "lost_charts": lambda _: {"related_charts": RelatedCharts(has_lost_charts=True)},
     "others_still_ask": lambda _: {"related_charts": RelatedCharts(still_asking=frozenset({"south", "east", "west"}))},
     "sensitive": lambda _: {"is_sensitive": True},
@@ -251,9 +256,11 @@ ccda                          .        .        .         .        .         .  
 
 excluded                      .        denied   denied    denied   denied    denied    denied   denied
 perhaps_excluded              .        damaged  damaged   damaged  damaged   damaged   damaged  damaged
+excluded_despite_doubt        .        denied   denied    denied   denied    denied    denied   denied
 of_an_excluded_original       .        denied   denied    denied   denied    denied    derived  denied
 of_two_originals              .        .        .         .        .         .         derived  .
 of_a_doubtful_original        .        damaged  damaged   damaged  damaged   damaged   derived  damaged
+also_of_a_doubtful_original   .        .        .         .        .         .         derived  .
 from_july                     .        .        denied    denied   .         .         denied   .
 
 opt_out                       .        .        opt-out   opt-out  opt-out   opt-out   withheld opt-out
@@ -278,6 +285,7 @@ possible+excluded_there       .        doubt    doubt     doubt    doubt     dou
 possible+topic+sensitive      .        doubt    doubt     doubt    doubt     doubt     doubt    doubt
 unanswered                    .        .        .         .        .         .         .        .
 unanswered+sensitive          .        doubt    doubt     doubt    doubt     .         doubt    doubt
+linked_unanswered+sensitive   .        doubt    doubt     doubt    doubt     .         doubt    doubt
 lost_charts+sensitive         .        doubt    doubt     doubt    doubt     doubt     doubt    doubt
 others_still_ask              .        .        .         .        .         .         .        .
 others_still_ask+sensitive    .        .        .         doubt    doubt     .         .        .
@@ -328,6 +336,20 @@ def test_only_the_own_staff_learn_of_a_protection_or_an_opt_out(reason, told_els
     (code,) = (code for code, word in WORDS.items() if word == reason)
 
     assert [WORDS[refusal_for_reader(north, reader.key, code)] for reader in (NORA, TOM)] == [reason, told_elsewhere]
+
+
+def test_the_patient_learns_of_her_opt_out_wherever_she_is_registered():
+    world = World()
+    south = SimpleNamespace(member="south", state=world.ledger.state)
+
+    assert WORDS[refusal_for_reader(south, world.pia.key, "registration.objected")] == "opt-out"
+
+
+@pytest.mark.parametrize(
+    ("code", "advice"), [("derived", "hold a copy of that original"), ("record.damaged", "ask that hospital")]
+)
+def test_a_refusal_that_the_reader_can_get_around_says_how(code, advice):
+    assert advice in refusal_message(code)
 
 
 def test_the_custodian_always_gets_its_own_record_back():
