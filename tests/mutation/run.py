@@ -211,6 +211,8 @@ def main() -> int:
     board = Switchboard()
     sys.meta_path.insert(0, SwitchingImporter(board, [*dict.fromkeys(paths)]))
     wanted = [index for index, each in enumerate(board.mutants) if options.only in each.name]
+    if not wanted:
+        parser.error("no mutant of these modules has such a name")
     run = MutationRun(board, wanted, options.jobs)
     tests = options.tests or sorted({test for path in paths for test in listed[path]})
     with tempfile.TemporaryDirectory(prefix="caretrace-mutants.") as folder:
