@@ -12,10 +12,11 @@ import { ask, nowS } from './node.js';
 import { tried } from './outbox.js';
 
 /**
- * @typedef {{ kind: 'stop' | 'study' | 'copies' | 'erase' | 'close', of?: string, subject: any }} Wish
+ * @typedef {{ kind: 'stop' | 'study' | 'copies' | 'erase' | 'close' | 'hide', of?: string, subject: any }} Wish
  *   `of` tells wishes of one kind apart, and `subject` is what its `SendRest` needs
- * @typedef {Wish & { key: string, did: string, patient: string, untilMs: number }} Job
- * @typedef {(here: any, subject: any, untilMs: number) => Promise<unknown>} SendRest lists again, and ends what it finds
+ * @typedef {Wish & { key: string, did: string, patient: string, untilMs: number, mustRepeat?: boolean }} Job
+ * @typedef {(here: any, subject: any, untilMs: number) => Promise<unknown>} SendRest lists again, and ends what it finds.
+ *   It returns 'repeat' if only the patient can finish the job
  */
 
 const PREFIX = 'caretrace.unfinished.';
@@ -35,10 +36,18 @@ let tellLeft = () => {};
 export const whenLeft = (tell) => { tellLeft = tell; };
 
 /** @param {Job} job */
-function keep(job) {
-  const dated = { ...job, untilMs: nowS() * 1000 + CLOCK_MARGIN_MS };
-  if (tried(() => localStorage.setItem(PREFIX + job.key, JSON.stringify(dated))) === null) unstored.set(job.key, dated);
+function store(job) {
+  if (tried(() => localStorage.setItem(PREFIX + job.key, JSON.stringify(job))) === null) unstored.set(job.key, job);
 }
+
+/** @param {Job} job */
+const keep = (job) => store({ ...job, untilMs: nowS() * 1000 + CLOCK_MARGIN_MS });
+
+/**
+ * Keep a job until she repeats it or gives it up.
+ * @param {Job} job
+ */
+export const askToRepeat = (job) => store({ ...job, mustRepeat: true });
 
 /** @param {Job} job */
 export function forgetJob({ key }) {
@@ -47,7 +56,7 @@ export function forgetJob({ key }) {
 }
 
 /**
- * A person's jobs that wait for a confirmation, the oldest first.
+ * A person's jobs that wait for a confirmation or for her, the oldest first.
  * @param {{ did: string }} me
  * @returns {Job[]}
  */

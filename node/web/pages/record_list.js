@@ -54,6 +54,11 @@ export class RecordFile {
     Object.assign(this, { here, patient, purposeOf, overview, mayWait: here.me.kind === 'patient' || Boolean(here.scopes) });
   }
 
+  /** Return a file that knows the same records, but asks the node for each list again. */
+  async refreshed() {
+    return Object.assign(await RecordFile.of(this.here, this.patient, this.purposeOf), { listed: new Map(this.listed) });
+  }
+
   get kinds() {
     const placeOf = ({ category }) => (ORDER.includes(category) ? ORDER.indexOf(category) : ORDER.length);
     const misfiled = grouped([...this.#misfiled.values()], (category) => category);

@@ -1,8 +1,8 @@
 // Shows the restrictions that the node could not confirm on top of every page, and finishes them when it can (js/restrictions.js).
 import { isPassing, pause } from '../js/node.js';
 import { left as outboxOf } from '../js/outbox.js';
-import { forgetJob, isConfirmed, jobsLeft, whenLeft } from '../js/restrictions.js';
-import { loadMoreWords, words } from '../words/words.js';
+import { askToRepeat, forgetJob, isConfirmed, jobsLeft, whenLeft } from '../js/restrictions.js';
+import { loadMoreWords, time, words } from '../words/words.js';
 import { doing, h, say, troubleWords } from './view.js';
 
 /** @typedef {import('../js/restrictions.js').Job} Job */
@@ -17,6 +17,7 @@ const SEND_REST = {
   copies: async () => (await import('./copies.js')).takeBackListed,
   erase: async () => (await import('./request_forms.js')).eraseListed,
   close: async () => (await import('./close_file.js')).closeListed,
+  hide: async () => (await import('./hiding_job.js')).checkHidden,
 };
 
 let isWorking = false;
@@ -32,6 +33,7 @@ const contentOf = (article) => [article.getAttribute('data-unfinished'), article
  */
 export function watchJobs(here, place, refresh) {
   const left = () => (here.me ? jobsLeft(here.me) : []);
+  const toFinish = () => left().filter(({ mustRepeat }) => !mustRepeat);
 
   async function draw() {
     if (left().length) await loadMoreWords().catch(() => null); // The next round tries again.
@@ -47,18 +49,18 @@ export function watchJobs(here, place, refresh) {
     if (isWorking) return;
     isWorking = true;
     try {
-      while (left().length) {
+      while (toFinish().length) {
         const { me } = here;
         // What the job had signed goes first. Otherwise the job would find it in the list, and send it a second time.
         const isSending = outboxOf(me).some((/** @type {{ isAsked?: boolean }} */ { isAsked }) => !isAsked);
-        const results = !isSending && await isConfirmed(me) ? await Promise.all(left().map((job) => finish(here, job))) : [];
+        const results = !isSending && await isConfirmed(me) ? await Promise.all(toFinish().map((job) => finish(here, job))) : [];
         await draw();
         const told = results.filter((each) => each !== null);
         if (told.length && here.me === me) {
           await refresh();
           say([...new Set(told.map(({ text }) => text))].join(' '), told.some(({ isWrong }) => isWrong));
         }
-        if (left().length) await pause(isSending ? 1 : AGAIN_S);
+        if (toFinish().length) await pause(isSending ? 1 : AGAIN_S);
       }
     } finally {
       isWorking = false;
@@ -70,7 +72,7 @@ export function watchJobs(here, place, refresh) {
 }
 
 /**
- * Send the rest of a job. Return what to tell, or null if it has to be tried again.
+ * Send the rest of a job. Return what to tell, or null if the job stays.
  * @param {any} here
  * @param {Job} job
  */
@@ -80,7 +82,12 @@ async function finish(here, job) {
   const sendRest = await Promise.all([SEND_REST[job.kind](), here.verify()]).then(([loaded]) => loaded, () => null);
   if (!sendRest) return null;
   try {
-    const hasLeftSome = await sendRest(there, job.subject, job.untilMs) === true;
+    const result = await sendRest(there, job.subject, job.untilMs);
+    if (result === 'repeat') {
+      askToRepeat(job);
+      return null;
+    }
+    const hasLeftSome = result === true;
     forgetJob(job);
     return { text: words(hasLeftSome ? 'unfinished.doneButSome' : 'unfinished.done'), isWrong: hasLeftSome };
   } catch (/** @type {any} */ error) {
@@ -123,8 +130,9 @@ function card({ names, hospitals }, job, who, draw) {
   return h('article', { class: 'card alarm stack', 'data-unfinished': job.key },
     h('div', { class: 'tight' },
       h('p', { class: 'kind' }, words('unfinished.title')),
-      h('p', {}, words(`unfinished.${job.kind}`, { who })),
-      h('p', { class: 'soft' }, words('unfinished.goesOn', { hospital: names.hospital(hospitals.member) })),
-      others.length > 0 && h('p', { class: 'soft' }, words('unfinished.elsewhere', { hospitals: names.hospitals(others) }))),
+      h('p', {}, words(`unfinished.${job.kind}`, { who, time: time(new Date(job.untilMs).toISOString()) })),
+      job.mustRepeat ? h('p', {}, words('unfinished.repeat'))
+        : h('p', { class: 'soft' }, words('unfinished.goesOn', { hospital: names.hospital(hospitals.member) })),
+      !job.mustRepeat && others.length > 0 && h('p', { class: 'soft' }, words('unfinished.elsewhere', { hospitals: names.hospitals(others) }))),
     h('div', { class: 'row' }, h('button', { class: 'give-up', onclick: giveUp }, words('waiting.giveUp'))));
 }

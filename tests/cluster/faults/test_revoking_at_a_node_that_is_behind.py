@@ -1,5 +1,6 @@
 """A patient stops sharing at a node that lacks her newest consent. The reader is refused, or she is warned."""
 
+import json
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -189,6 +190,57 @@ def test_a_page_that_finishes_later_leaves_a_consent_that_she_has_given_since(ne
 
         phone.see("#said", "except for what is newer")
     assert pia.can_ben_read()
+
+
+def add_allergy(pia: Patient, name: str) -> str:
+    path = pia.network.folder / "allergy.json"
+    path.write_text(json.dumps({"resourceType": "AllergyIntolerance", "code": {"text": name}}))
+    added = pia.network.ask(
+        "record", "add", str(path), "--patient", pia.name, "--category", "allergy", "--node", "north"
+    )
+    pia.network.settle()
+    return str(added["record"])
+
+
+def ask_to_hide(phone: Browser, allergy: str) -> None:
+    phone.press("nav a", "Records")
+    phone.press("#chart[aria-busy=false] [data-section=allergies] h2")
+    phone.press("[data-section=allergies] .record", allergy)
+    phone.press("dialog .hide")
+    phone.see("#hiding")
+
+
+@LONG
+def test_a_page_hides_the_repeats_that_its_list_lacked_or_asks_her_to_hide_them_again(network):
+    pia = Patient(network)
+    pia.grant("north")
+    for allergy in ("Latex", "Peanut"):
+        add_allergy(pia, allergy)
+    with browsing() as phone:
+        pia.open_bens_row(phone)
+        ask_to_hide(phone, "Latex")
+        pia.record = add_allergy(pia, "Latex")
+        phone.press("#hiding button")
+        phone.see("#said", "It is hidden")
+        assert not pia.can_ben_read()
+
+        ask_to_hide(phone, "Peanut")
+        pia.record = add_allergy(pia, "Peanut")
+        phone.run(NEVER_CONFIRMS)
+        phone.press("#hiding button")
+        phone.see("#said", "This is not finished")
+        phone.run("location.reload()")
+        phone.see("[data-unfinished]", "hide it again")
+        assert pia.can_ben_read()
+
+        ask_to_hide(phone, "Peanut")
+        phone.run(NEVER_CONFIRMS)
+        phone.press("#hiding button")
+        phone.see("#said", "This is not finished")
+        phone.run("location.reload()")
+        phone.see("#said", "is now done")
+        assert "unfinished" not in phone.run("return Object.keys(localStorage).join()")
+    assert not pia.can_ben_read()
 
 
 def assert_revokes(network: RunningNetwork, node: str = "north") -> None:

@@ -7,6 +7,7 @@ globalThis.location = { origin: 'http://localhost' };
 const load = (name) => import(new URL(`../../../node/web/${name}`, import.meta.url));
 const { loadWords, loadWordsOf } = await load('words/words.js');
 const { planForEntry, planForLetter } = await load('pages/hiding.js');
+const { checkHidden } = await load('pages/hiding_job.js');
 await loadWords('en', true);
 await loadWordsOf('chart');
 
@@ -41,3 +42,33 @@ test('an allergy takes its repeats, but a result not the other values of its tes
 
   assert.deepEqual([LATEX, results[0]].map((entry) => planForEntry(entry, records).choose([]).hidden), [['latex', 'again'], ['sodium-1']]);
 });
+
+const listed = (id, category, custodian = 'north') => ({ record: id, category, custodian });
+const exclusion = (records, more = {}) => ({
+  kind: 'exclusion', status: 'active', provision: { practitioners: [], members: [], roles: [], care_teams: [], studies: [], period: {}, records, ...more },
+});
+const OF_ENTRY = { record: 'gout', known: ['gout'], hidden: ['gout'] };
+const OF_LETTER = { record: 'letter', place: { chart: 'did:key:pia', custodian: 'north' }, known: ['letter', 'gout'], hidden: ['gout'] };
+const HIDDEN = [exclusion(['gout'])];
+
+for (const [name, job, added, consents, expected] of [
+  ['is done if the list is the same', OF_LETTER, [], HIDDEN, null],
+  ['asks again if the letter may have another fact', OF_LETTER, [listed('sodium', 'laboratory')], HIDDEN, 'repeat'],
+  ['is done although another hospital has added a record', OF_LETTER, [listed('sodium', 'laboratory', 'south')], HIDDEN, null],
+  ['asks again if the entry may have a repeat', OF_ENTRY, [listed('again', 'condition', 'south')], HIDDEN, 'repeat'],
+  ['is done although a record of another kind was added', OF_ENTRY, [listed('sodium', 'laboratory')], HIDDEN, null],
+  ['asks again if its exclusion was never sent', OF_ENTRY, [], [], 'repeat'],
+  ['asks again if only one hospital is excluded', OF_ENTRY, [], [exclusion(['gout'], { members: ['south'] })], 'repeat'],
+]) {
+  test(`a hiding that was left for later ${name}`, async () => {
+    const all = [listed('letter', 'note'), listed('gout', 'condition'), ...added];
+    const kinds = [...new Set(all.map(({ category }) => category))].map((category) => ({ category }));
+    globalThis.fetch = async (address) => {
+      const { pathname, searchParams } = new URL(address, location.origin);
+      const records = all.filter(({ category }) => category === searchParams.get('overview'));
+      return Response.json({ '/v1/records': { kinds, records }, '/v1/records/gout': all[1], '/v1/consents': { consents, next: null } }[pathname]);
+    };
+
+    assert.equal(await checkHidden({ me: { kind: 'staff' }, patient: 'did:key:pia' }, job), expected);
+  });
+}
