@@ -36,6 +36,7 @@ def test_a_route_about_patients_is_in_the_table_just_if_it_leaves_no_trace(is_pr
 
 def test_the_exceptions_name_only_routes_and_levels_that_exist() -> None:
     excepted = traces.TRACED_ELSEWHERE | traces.UNTRACED | traces.UNTRACED_FOR_PRACTITIONERS
+    excepted |= traces.ON_LEDGER_IF_CHANGED
     named = excepted | traces.NEVER_REFUSED | traces.READS_BY_POST | {each for each in IN_TABLE if " /" in each}
 
     assert named - {route.name for route in ROUTES} == set()

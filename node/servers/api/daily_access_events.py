@@ -38,6 +38,7 @@ from node.servers.api.routes import Route
 from node.servers.api.rule_context import AuthorizationContext, Caller
 from node.servers.api.traces import (
     ABOUT_RECORDS_IN_BODY,
+    ON_LEDGER_IF_CHANGED,
     UNFILTERED_ON_SOCKET,
     UNTRACED_FOR_PRACTITIONERS,
     Trace,
@@ -58,6 +59,11 @@ class _Asker(NamedTuple):
     is_practitioner: bool = False
 
 
+def _has_transaction(response_body: bytes) -> bool:
+    response = decoded_response(response_body)
+    return isinstance(response, dict) and bool(response.get("transaction"))
+
+
 class ResponseLogger:
     """Logs the responses of one listener."""
 
@@ -71,6 +77,8 @@ class ResponseLogger:
         Raises:
             VaultError: they cannot be stored, and the response must not be sent.
         """
+        if route.name in ON_LEDGER_IF_CHANGED and _has_transaction(response_body):
+            return
         parameters: dict[str, object] = {**request.query_params, **request.path_params}
         parameters["owners"] = [*self._patients_of_records(route, request)]
         if not (may_name_patients(response_body) or any(ids_in(parameters))):

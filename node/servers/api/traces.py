@@ -49,13 +49,14 @@ TRACED_ELSEWHERE = frozenset(
         "POST /permits",
         "POST /emergencies",
         "POST /v1/records",
-        "POST /v1/treatments",
-        "POST /v1/treatments/end",
         # The response is encrypted. The patient's hospital, which has made it, logs it.
         "GET /v1/studies/{study}/cohort",
         "GET /v1/studies/{study}/tickets/{did}",
     }
 )
+
+ON_LEDGER_IF_CHANGED = frozenset({"POST /v1/treatments", "POST /v1/treatments/end"})
+"""They are logged only if they change nothing. Then they send no transaction, and still tell if she is treated."""
 
 UNTRACED = frozenset(
     {

@@ -147,6 +147,23 @@ def test_a_declared_treatment_lets_clinicians_read_until_the_patient_objects(net
     ]
 
 
+def test_a_treatment_command_leaves_a_daily_entry_only_if_it_sends_no_transaction(network: Operated) -> None:
+    vote_for_treatments(network)
+    pia = network.ask("patient", "show", "pia", "--node", "north")["did"]
+    as_operator = ("--patient", pia, "--wallet", str(network.folder / "no-keys"), "--node", "south")
+    log = network.nodes["south"].access_log
+
+    def treatment(*words: str) -> tuple[dict, int]:
+        log.forget([pia])
+        return network.ask("treatment", *words, *as_operator), len(log.entries_of([pia]).lines)
+
+    declare = ("declare", "--reason", "inpatient", "--until")
+    first = treatment(*declare, "14d")
+    results = [first, treatment(*declare, first[0]["end"]), treatment("end"), treatment("end")]
+
+    assert [(result["changed"], entries) for result, entries in results] == [(True, 0), (False, 1)] * 2
+
+
 def test_a_record_that_is_held_for_a_claim_opens_for_the_hospital_after_a_line_in_the_trail(network: Operated) -> None:
     record = added(network)
     out = network.folder / "out"
