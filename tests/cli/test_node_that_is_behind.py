@@ -1,25 +1,23 @@
 """A node that may be behind says so in every result, and a restriction does not rely on its lists."""
 
 import json
-import re
 import shlex
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
 
-import click
 import pytest
 
 from caretrace import Client, NotCommittedError, NotFoundError
 from caretrace.client.http import NodeClient
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import HoldRecord
-from cli.main import caretrace
 from node.servers.api import app as routes
 from tests.support.fixtures.study_exports_fixtures import HOSPITALS, Exporting
 from tests.support.operated_nodes import KNOWN_OUTAGE, Operated, operated
 from tests.support.program import PATIENCE_S
+from tests.support.reading_commands import commands_that_ask_a_node
 from tests.support.small_ledger import service
 
 pytestmark = [pytest.mark.usefixtures("unhurried"), pytest.mark.slow]
@@ -53,26 +51,7 @@ def newest_block(network: Operated) -> datetime:
 
 # --- Every result says it ---------------------------------------------------------------------------------------------
 
-NOT_RUN = {
-    "ledger follow": "it does not end, and says it when it begins",
-    "ledger prune": "these nodes cannot prune",
-    "web": "it does not end, and its pages say it",
-}
 SIGNED_READS = ("access show", "consent check", "consent requests", "consent research show", "mail show")
-
-
-def reading_commands(group: click.Group = caretrace, above: str = "") -> Iterator[tuple[str, str]]:
-    """Yield each command that asks a node without signing a transaction, with its first example."""
-    context = click.Context(group)
-    for word in group.list_commands(context):
-        command = group.get_command(context, word)
-        name = f"{above} {word}".strip()
-        if isinstance(command, click.Group):
-            yield from reading_commands(command, name)
-            continue
-        options = {each.name for each in command.params}
-        if {"node_name", "timeout_s"} <= options and ("passphrase_file" not in options or name in SIGNED_READS):
-            yield name, command.example.splitlines()[0].removeprefix("caretrace ").partition(" && ")[0]
 
 
 def test_every_reading_command_says_that_its_node_may_be_behind(network, monkeypatch):
@@ -81,11 +60,10 @@ def test_every_reading_command_says_that_its_node_may_be_behind(network, monkeyp
     network.why_not_ready.append(KNOWN_OUTAGE)
     marked, silent = [], []
 
-    for name, example in reading_commands():
-        # A command that takes a home checks the hospital's other systems, which this network does not have.
-        if name in NOT_RUN or "--home" in example:
+    for name, flags, example in commands_that_ask_a_node():
+        if "--passphrase-file" in flags and name not in SIGNED_READS:
             continue
-        words = [real.get(word, word) for word in shlex.split(re.sub(r"--(node|until) \S+", "", example))]
+        words = [real.get(word, word) for word in example]
         responses = network.responses
         done = network.run(*words, "--node", "north", "--json")
         if network.responses == responses or done.exit_code not in (0, 5):

@@ -19,11 +19,13 @@ import httpx
 import pytest
 
 from caretrace.keys.did import encode_did, parse_did
+from caretrace.operations import goods
 from caretrace.protocol.access import AccessServed, ReadsServed, RecordsDisclosed
 from caretrace.protocol.codec import parse_typed_id, typed_id
 from caretrace.protocol.consent import ChangeCareTeam, Exclude
 from caretrace.protocol.emergency import OpenEmergency, SealedWords
 from caretrace.protocol.erasure_certificate import HOLDERS
+from caretrace.protocol.members import AssignPrefix, Propose, VoteOn
 from caretrace.protocol.own_log import ASKER_HEADER, OPERATOR_HEADER, asker_signing_bytes
 from caretrace.protocol.people import AppointGuardian, Delegate, EndDelegation, EnrolPractitioner, RevokePractitioner
 from caretrace.protocol.record import RequestCorrection
@@ -34,6 +36,7 @@ from node.hospital.access_log.entries import OFFICES_SOURCE, OWN_SOURCE
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.servers.api.app import DOCUMENTATION, create_app, declared_routes
 from node.servers.api.authorization import allow_study_researcher
+from node.servers.api.recipient_operations import record_or_submit
 from node.servers.api.routes import DisclosureLevel, Route, routes_of
 from node.servers.api.traces import Trace, trace_of
 from node.servers.gateway.app import FhirGateway, declare_fhir_routes
@@ -41,8 +44,10 @@ from node.servers.token_socket.routes import OWN_ROUTES
 from testnet.openid_provider import OFFICES, PAGES_CLIENT, OpenIdProvider
 from tests.support.api_server import asking, operating, services_of
 from tests.support.fhir_gateways import PIA, Hospital, gateway_of, observation
+from tests.support.governance_ledger import organisation
 from tests.support.hospitals import content_of
 from tests.support.live_node import LiveChain, MemberNode
+from tests.support.product_ledger import GTIN, LOT, PREFIX
 from tests.support.provisions import provision
 from tests.support.research_ledger import HMB, PROTOCOL, rule
 from tests.support.signing_clients import URL as PEOPLES_URL
@@ -59,6 +64,16 @@ STREET = "Zaunweg"
 BEN, RITA, OTTO, UMA, PAT = map(Actor, ("ben", "rita", "otto", "uma", "pat"))
 EVERYTHING = "openid fhirUser user/*.cruds"
 CARA, DORA, GUS, REN = map(Actor, ("cara", "dora", "gus", "ren"))
+PAULA, NORA = map(Actor, ("paula", "nora"))
+MEDICINE, IMPLANT = "0001", "0002"
+QUERIES_BY_PACK = {
+    "GET /v1/counter/scan": {"text": f"(01){GTIN}(21){MEDICINE}"},
+    "GET /v1/counter/device": {"text": f"(01){GTIN}(21){IMPLANT}"},
+    "GET /v1/counter/custody": {"gtin": GTIN, "serial": MEDICINE},
+    "GET /v1/counter/implants": {"gtin": GTIN, "serial": IMPLANT},
+    "GET /v1/products/trace": {"gtin": GTIN, "serial": IMPLANT},
+}
+"""These may lead from a pack to its patient."""
 DELEGATED_SCOPES = ("care-team", "consent", "read")
 _KEY = re.compile(r'"(sealed_key|key|a-\w+)":"[0-9a-f]{64}')
 _logins = count()
@@ -151,6 +166,22 @@ class Clinic:
             self.do("identity.revoke_practitioner", RevokePractitioner(revoked), service("north"))
         self.programs = {name: bearer(await self.hospital.token(name)) for name in (LABORATORY, AUDIT, ADMISSIONS)}
 
+    async def plant_recalled_goods(self) -> None:
+        """Give the patient a medicine and an implant, and recall their lot."""
+        chain = self.chain
+        house = self.node.supply_chain
+        proposed = self.do("network.propose", Propose(AssignPrefix("north", PREFIX, True), None), organisation("north"))
+        for member in ("south", "west"):
+            chain.do("network.vote", VoteOn(derived_id(proposed), True), [organisation(member)], member)
+        chain.enrol(PAULA, "north", "pharmacist")
+        chain.enrol(NORA, "north", "nurse")
+        await house.shipping.commission(GTIN, LOT, chain.time_s + 365 * 86_400, [MEDICINE, IMPLANT])
+        await record_or_submit(goods.Dispense(gtin=GTIN, serial=MEDICINE, patient=DID), house)
+        await record_or_submit(goods.Implant(gtin=GTIN, serial=IMPLANT, patient=DID), house)
+        await house.dispensing.recall(GTIN, LOT, [], 1)
+        task = house.recall_work.overview().recalls[0].tasks[0].task
+        self.ids |= {"gtin": GTIN, "lot": LOT, "serial": MEDICINE, "task": task}
+
     def asker(self, who: Actor) -> Callable[[], dict[str, str]]:
         """Return the header with which a command on the node's machine says who uses it."""
 
@@ -182,6 +213,7 @@ class Clinic:
             "POST /v1/patient-names/show": {"patients": [DID]},
             "POST /v1/patient-numbers/check": {"people": [{"resourceType": "Patient", "address": [{"text": "Far"}]}]},
             "POST /v1/studies/{study}/export": {"member": "north", "step": "part", "nonce": "0" * 32},
+            "POST /v1/counter/tasks": {"task": self.ids.get("task"), "done": False},
             "POST /v1/officer/patients": {"text": FAMILY},
             "POST /v1/officer/complaint": {"number": "B-1", "patient": DID},
             "POST /v1/officer/person": reader,
@@ -199,6 +231,8 @@ class Clinic:
         if route.path.startswith("/fhir") and "{id}" in route.path:
             queries = [{}]
         is_search = route.method == "GET" and "{" not in route.path.replace("{type}", "")
+        if route.name in QUERIES_BY_PACK:
+            queries += [QUERIES_BY_PACK[route.name]]
         for query in queries if is_search and caller.opens(route) else queries[:1]:
             yield {"method": route.method, "url": path, "params": query, "json": self.bodies.get(route.name)}
 
@@ -374,7 +408,7 @@ async def daily_entries_left(
         if "officer" in route.offices and route.path.startswith("/v1/officer/"):
             continue  # Whoever calls these is an officer, and has a test of their own.
         for request in clinic.requests(route, caller):
-            if "{" in route.path:
+            if "{" in route.path or request["json"]:
                 request["params"] = {}  # The middleware would find her there, although the route ignores it.
             if log.entries_of([DID]).lines:
                 log.forget([DID])
@@ -388,6 +422,10 @@ async def daily_entries_left(
     return left
 
 
+def is_about_goods(route: Route) -> bool:
+    return route.path.startswith(("/v1/counter/", "/v1/products/", "/v1/patient-recalls"))
+
+
 _NOT_SWEPT = ("GET /v1/events", "/withdraw", "/record-names")
 """The first never ends, the second would take the planted record away, and the third is logged like a staff role."""
 
@@ -397,6 +435,7 @@ async def test_each_route_leaves_an_entry_for_each_kind_of_caller_or_is_in_the_m
     secret = await hide_a_topic(clinic, UMA)
     clinic.ids |= {name: secret.ids[name] for name in ("record", "consent")}
     clinic.do("identity.delegate", Delegate(PAT.key, DELEGATED_SCOPES, clinic.chain.time_s + 3600), PIA)
+    await clinic.plant_recalled_goods()
     on_socket = {"opens": lambda _: True}
     signing = {"opens": lambda route: route.people}
     tokens = {each.name: each for each in clinic.token_holders()}
@@ -410,6 +449,8 @@ async def test_each_route_leaves_an_entry_for_each_kind_of_caller_or_is_in_the_m
             "operator": (socket, Caller("operator", headers=lambda: {OPERATOR_HEADER: "olga"}, **on_socket)),
             "physician": (network, Caller("cara", signer=CARA, **signing)),
             "researcher": (network, Caller("ren", signer=REN, **signing)),
+            "pharmacist": (network, Caller("paula", is_about_goods, signer=PAULA)),
+            "nurse": (network, Caller("nora", is_about_goods, signer=NORA)),
             "physician on the socket": (socket, Caller("cara", headers=clinic.asker(CARA), **signing)),
             "physician with a login": (clinic.socket, tokens["physician"]),
             **{f"program {name}": (clinic.socket, tokens[name]) for name in clinic.programs},
@@ -435,7 +476,7 @@ async def test_each_route_leaves_an_entry_for_each_kind_of_caller_or_is_in_the_m
         for route, roles in by_route.items()
         if not roles
         and trace_of(route) is not Trace.ELSEWHERE
-        and not is_in_table(route, is_practitioner=who.startswith(("physician", "researcher")))
+        and not is_in_table(route, is_practitioner=who.startswith(("physician", "researcher", "pharmacist", "nurse")))
     ]
     assert not untraced, (
         f"{untraced}: the middleware has found no patient. Name her by DID or MRN in the query or the response. "
@@ -445,7 +486,12 @@ async def test_each_route_leaves_an_entry_for_each_kind_of_caller_or_is_in_the_m
         assert {route.name for route, roles in left[who].items() if roles == [who]} >= {
             *("GET /v1/records/{record}", "GET /v1/records/{record}/correction", "GET /v1/corrections"),
             *("GET /v1/treatments", "GET /v1/consents", "GET /v1/research/{did}", "POST /v1/patient-names/find"),
+            *("GET /v1/products/implants", "GET /v1/products/patient-implants", "GET /v1/counter/implants"),
+            *("GET /v1/products/lots/{gtin}/{lot:path}", "GET /v1/counter/notices", "POST /v1/counter/tasks"),
         }
+    for who, of_role in (("nurse", ()), ("pharmacist", ("GET /v1/counter/notices", "POST /v1/counter/tasks"))):
+        logged = {route.name for route, roles in left[who].items() if roles == [who]}
+        assert logged >= {"GET /v1/counter/implants", "GET /v1/patient-recalls", *of_role}
     for who in ("physician", "physician on the socket"):
         assert {role for roles in left[who].values() for role in roles} == {"physician"}
     assert all(len(by_route) > 20 for by_route in hers)
