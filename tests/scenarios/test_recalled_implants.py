@@ -71,7 +71,7 @@ def test_a_recall_finds_the_hospitals_whose_patients_have_the_device_and_only_th
     trade.do("west", "implant", *scanned(3), "--patient", "quinn")
     trade.do("west", "implant", *scanned(4), "--patient", "rosa")
     assert trade.refused("west", "implant", *scanned(4), "--patient", "quinn") == "product.already_dispensed"
-    assert trade.refused("east", "implant", *scanned(0), "--patient", "pia") == "product.not_holder"
+    assert trade.refused("east", "implant", *scanned(0), "--patient", "pia") == "product.already_dispensed"
 
     # Rosa's comes out again before anything is known.
     trade.do("west", "return", *scanned(4))
