@@ -61,13 +61,13 @@ BELOW = {
     "docs/security": ["security/*"],
     "docs/spec/README": ["*"],
     "docs/spec/contracts": ["contracts/*"],
-    "docs/upgrading": ["older-releases", "compatibility"],
+    "docs/upgrading": ["older-releases", "older-changes", "compatibility"],
 }
 """The pages that the sidebar shows below a page."""
 
 KINDS = (
     ("docs/(reference/(settings|metrics|command-line)|http|law|security.*|glossary)", "Reference", 0.75),
-    ("docs/(reference/.*|templates/.*|older-releases|compatibility)|CHANGELOG", "Reference", 0.55),
+    ("docs/(reference/.*|templates/.*|older-.*|compatibility)|CHANGELOG", "Reference", 0.55),
     ("docs/spec/.*", "Specification", 0.5),
     ("docs/(adr/.*|contributing|testing)", "Design", 0.45),
     ("docs/(architecture|reliability|performance|scaling|tested)", "Design", 0.8),

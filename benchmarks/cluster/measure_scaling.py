@@ -15,6 +15,7 @@ import tempfile
 import time
 from dataclasses import dataclass
 from functools import partial
+from importlib.metadata import version
 from itertools import cycle, islice
 from pathlib import Path
 from statistics import mean
@@ -263,7 +264,8 @@ def write_prediction(costs: Costs, page: Path) -> None:
     """Replace the paragraph after each marker."""
     paragraphs = {
         "country": country_table(costs),
-        "basis": f"It rests on one run with protocol version {RELEASED}, on {describe_hardware()}\n"
+        "basis": f"It rests on one run of CareTrace {version('caretrace')} with protocol version {RELEASED}, "
+        f"on {describe_hardware()}\n"
         f"A node spent {costs.transaction_s * 1e3:.2f} ms on a transaction, {costs.block_s * 1e3:.1f} ms on a block, "
         f"and {costs.validator_s * 1e3:.2f} ms more on a block for each other validator.",
     }

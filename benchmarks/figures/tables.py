@@ -202,10 +202,18 @@ def replace_figures(page: Path, marker: str, text: str) -> None:
     page.write_text(f"{before}{marker}\n\n{text}\n\n{rest[rest.index(END) :]}")
 
 
+def replace_row(page: Path, title: str, result: str) -> None:
+    """Replace the result in the one row that has this title."""
+    start = f"\n| {title} | "
+    before, rest = page.read_text().split(start)
+    _, _, after = rest.partition("\n")
+    page.write_text(f"{before}{start}{result} |\n{after}")
+
+
 def write_table(table: Table, own: Program, hardware: str, root: Path) -> None:
     about = f"CareTrace {version('caretrace')} with protocol version {RELEASED}, on {hardware}"
     text = format_networks(own) if table == TRANSACTIONS else format_figures(table.figures, own)
     replace_figures(root / "docs" / "performance.md", table.marker, f"{text}\n\n{about}")
-    headlines = [(figure.title, format_result(figure, own)) for figure in table.figures if figure.is_in_readme]
-    if headlines:
-        replace_figures(root / "README.md", table.marker, format_table(("figure", "result"), headlines))
+    for figure in table.figures:
+        if figure.is_in_readme:
+            replace_row(root / "README.md", figure.title, format_result(figure, own))

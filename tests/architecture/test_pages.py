@@ -70,7 +70,9 @@ def test_the_contents_of_the_site_name_every_page_once() -> None:
 
 def test_only_the_pages_about_upgrading_name_an_older_release() -> None:
     """Decisions may name the release that forced them, and the generated reference repeats the program's messages."""
-    newest, *older = re.findall(r"^## (\d+\.\d+\.\d+)$", (ROOT / "CHANGELOG.md").read_text("utf-8"), re.MULTILINE)
+    changelogs = {"CHANGELOG.md", "docs/older-changes.md"}
+    changes = "".join((ROOT / page).read_text("utf-8") for page in sorted(changelogs))
+    newest, *older = re.findall(r"^## (\d+\.\d+\.\d+)$", changes, re.MULTILINE)
     release = re.compile(rf"(?<![\d.])({'|'.join(map(re.escape, older))})(?!\.?\d)")
     pages = [*ROOT.glob("*.md"), *files(ROOT / "docs"), *files(ROOT / "examples")]
     manual = [page for page in pages if page.suffix == ".md" and page.parent.name not in ("adr", "reference")]
@@ -79,8 +81,8 @@ def test_only_the_pages_about_upgrading_name_an_older_release() -> None:
 
     assert newest == tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["version"]
     # A measurement names the release that was measured.
-    naming -= {"docs/performance.md", "docs/scaling.md", "docs/tested.md"}
-    assert naming == {"CHANGELOG.md", "docs/upgrading.md", "docs/older-releases.md", "docs/compatibility.md"}
+    naming -= {"docs/performance.md", "docs/reliability.md", "docs/scaling.md", "docs/tested.md"}
+    assert naming == {*changelogs, "docs/upgrading.md", "docs/older-releases.md", "docs/compatibility.md"}
 
 
 def test_every_section_that_a_message_or_comment_names_is_a_heading_of_its_page() -> None:
