@@ -103,6 +103,20 @@ class MutationRun:
             if fixturedef.scope != "function":
                 self._in_fixtures |= self._board.reached - before
 
+    def pytest_sessionstart(self) -> None:
+        """Any failing example will do, and the search for the smallest takes seconds."""
+        from hypothesis import Phase, settings  # noqa: PLC0415 - pytest must import its plugins first.
+
+        settings.register_profile("mutants", settings.default, phases=[Phase.explicit, Phase.generate])
+        settings.load_profile("mutants")
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_makereport(self, item: pytest.Item, call: pytest.CallInfo) -> None:
+        """End a mutant's process at the first failure. Nobody reads the report, which takes longer than the test."""
+        has_failed = call.excinfo and not call.excinfo.errisinstance(pytest.skip.Exception)
+        if has_failed and self._board.active is not None and not item.get_closest_marker("xfail"):
+            os._exit(1)
+
     def pytest_runtestloop(self, session: pytest.Session) -> bool:
         if session.testsfailed or not session.items:
             return True
