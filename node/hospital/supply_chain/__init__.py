@@ -12,7 +12,7 @@
 | ``implants``, ``implant_sharing`` | lists implants and decides who is named, and tells them to other hospitals |
 | ``implant_corrections``, ``implant_readers`` | corrects an implant's entry, and decides which nurses see it |
 | ``recall_entry``, ``local_recalls`` | enters and stores the published recalls of manufacturers that are no members |
-| ``recall_finder`` | tells which recalls name an item |
+| ``recall_finder``, ``recall_rules`` | finds the recalls of a lot, and decides whether they name an item |
 | ``recall_plan`` | works out which packs a recall on the ledger names, also for its preview |
 | ``lot_stock`` | chooses packs for goods that have only a lot |
 | ``verification`` | verifies a pack |

@@ -27,7 +27,8 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.product import LotRecalled
 from node.hospital.member.context import MemberContext
-from node.hospital.supply_chain.recall_finder import LotRecall, RecallFinder
+from node.hospital.supply_chain.recall_finder import RecallFinder
+from node.hospital.supply_chain.recall_rules import LotRecall
 from node.hospital.supply_chain.recipient_store import DAMAGED, GivenItem
 from node.hospital.supply_chain.recipients import RecipientRegister, current
 from node.hospital.supply_chain.stock import SupplyChainError

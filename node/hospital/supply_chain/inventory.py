@@ -34,7 +34,8 @@ from caretrace.protocol.product_state import (
 from node.hospital.supply_chain.deliveries import REPORT
 from node.hospital.supply_chain.implants import ImplantRegistry
 from node.hospital.supply_chain.local_recalls import count_recalled
-from node.hospital.supply_chain.recall_finder import LotRecall, RecallFinder
+from node.hospital.supply_chain.recall_finder import RecallFinder
+from node.hospital.supply_chain.recall_rules import LotRecall
 from node.hospital.supply_chain.recalls import RecallReportWorker
 from node.hospital.supply_chain.recipient_store import GivenItem
 from node.hospital.supply_chain.recipients import RecipientRegister, current

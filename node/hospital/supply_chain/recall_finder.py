@@ -1,13 +1,13 @@
 """Tells which recalls name an item: those on the ledger, and the local ones. All methods block on the disk."""
 
 import logging
-from typing import NamedTuple
 
 from caretrace.protocol.product import lot_id
-from caretrace.protocol.product_state import LOTS, SERIES, SeriesEntry
+from caretrace.protocol.product_state import LOTS, SERIES
 from node.hospital.supply_chain.labels import normalise_lot, shorter_lots
 from node.hospital.supply_chain.local_recalls import Involvement, LocalRecall, LocalRecallStore
 from node.hospital.supply_chain.lot_stock import LotStockLocator
+from node.hospital.supply_chain.recall_rules import LotRecall, find_involvement
 from node.hospital.supply_chain.recipient_store import GivenItem, ItemGroup
 from node.hospital.supply_chain.recipients import RecipientRegister
 from node.hospital.supply_chain.stock import Pack, StockLocator
@@ -19,27 +19,6 @@ from storage.ledger import Ledger
 log = logging.getLogger("caretrace.trade")
 
 _GTIN_DIGITS = 14
-
-
-class LotRecall(NamedTuple):
-    """All recalls of one lot together. The ledger has a class only for a whole lot, and single packs in ``series``."""
-
-    gtin: str
-    lot: str
-    ledger_level: int | None
-    series: dict[bytes, SeriesEntry]
-    reasons: list[str]
-    local: list[LocalRecall]
-
-    @property
-    def level(self) -> int | None:
-        """The most serious class."""
-        return min(filter(None, (self.ledger_level, *(each.level for each in self.local))), default=None)
-
-    @property
-    def has_recalled_packs(self) -> bool:
-        """Whether the ledger has a recall of single packs."""
-        return any(each.recalled for each in self.series.values())
 
 
 class RecallFinder:
@@ -86,23 +65,11 @@ class RecallFinder:
 
     def involvement(self, recall: LotRecall, item: GivenItem) -> Involvement:
         """Tell whether a recall names one of its resolved ``candidates``."""
-        found = {self._named_on_ledger(recall, item), *(each.names(item.serial) for each in recall.local)}
-        if "recalled" in found and normalise_lot(item.lot) == normalise_lot(recall.lot):
-            return "recalled"
-        return "possibly" if any(found) else ""
+        return find_involvement(recall, item, self._are_units_recalled)
 
-    def _named_on_ledger(self, recall: LotRecall, item: GivenItem) -> Involvement:
-        if recall.ledger_level:
-            return "recalled"
-        if not recall.has_recalled_packs:
-            return ""
-        if item.is_unconfirmed or not item.serial:
-            # Without serial numbers, a medicine's recall concerns its whole lot.
-            return "recalled" if item.series and not item.is_implant else "possibly"
-        units = [item.unit] if item.series else self._stock.commissioned(Pack(item.gtin, item.serial))
-        if any(map(self._stock.is_recalled, units)):
-            return "recalled"
-        return "" if units else "possibly"
+    def _are_units_recalled(self, item: GivenItem) -> list[bool]:
+        units = [item.unit] if item.series else self._stock.commissioned(Pack(item.gtin, item.serial or ""))
+        return [*map(self._stock.is_recalled, units)]
 
     def all(self) -> tuple[list[LotRecall], bool]:
         """Return the recalls in force by lot, and whether no damage hides any."""

@@ -16,7 +16,8 @@ from node.hospital.member.context import MemberContext
 from node.hospital.supply_chain.inventory import InventoryQueries
 from node.hospital.supply_chain.labels import normalise_lot
 from node.hospital.supply_chain.local_recalls import LocalRecall
-from node.hospital.supply_chain.recall_finder import LotRecall, RecallFinder
+from node.hospital.supply_chain.recall_finder import RecallFinder
+from node.hospital.supply_chain.recall_rules import LotRecall
 from node.hospital.supply_chain.recipient_store import DAMAGED, GivenItem
 from node.hospital.supply_chain.recipients import RecipientRegister, current
 from node.hospital.supply_chain.stock_store.store import StockStore

@@ -7,6 +7,7 @@ from typing import NamedTuple
 from pyrage import x25519
 
 from node.hospital.backup.archive import Progress
+from node.hospital.backup.ledger.gaps import find_gaps
 from node.hospital.backup.ledger.segments import (
     ARCHIVE_FOLDER,
     Segment,
@@ -39,7 +40,9 @@ def verify_archive(
             progress(len(faults), len(segments))
         segments = list_segments(folder)
     bad = {f"{ARCHIVE_FOLDER}/{segment.name}": faults[segment] for segment in segments if faults[segment]}
-    bad |= _find_gaps([segment for segment in segments if segment.network == network_tag(chain_id)], archived)
+    own = (segment for segment in segments if segment.network == network_tag(chain_id))
+    for gap in find_gaps(own, archived):
+        bad[f"blocks {gap[0]} to {gap[-1]}"] = "the archive has no segment with them"
     return ArchiveVerificationReport(restorable_height(segment for segment in segments if not faults[segment]), bad)
 
 
@@ -52,14 +55,3 @@ def _find_fault(folder: Path, segment: Segment, chain_id: bytes, identities: Seq
     except SegmentError as error:
         return str(error)
     return ""
-
-
-def _find_gaps(segments: Sequence[Segment], archived: range) -> dict[str, str]:
-    """Find missing blocks. Below and above all segments, only ``archived`` ones count: the node may not have others."""
-    gaps = []
-    expected = archived.start if archived else min((segment.first for segment in segments), default=1)
-    for segment in segments:
-        gaps.append(range(expected, segment.first))
-        expected = max(expected, segment.last + 1)
-    gaps.append(range(expected, archived.stop))
-    return {f"blocks {gap[0]} to {gap[-1]}": "the archive has no segment with them" for gap in gaps if gap}

@@ -20,11 +20,12 @@ from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.priorities import Priority
 from node.hospital.member.threads import in_thread
 from node.hospital.records.ingest.uploads import is_entered_in_error_version
+from node.hospital.records.search.served_rules import may_learn_details
 from node.hospital.records.store.file_names import find_encrypted_file_name
 from node.hospital.records.store.held_records import format_record_date, read_record_categories_and_dates
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError
-from node.ledger.contracts.entries import ACCESSES, is_member_or_successor, latest_successor_or_self
+from node.ledger.contracts.entries import ACCESSES, latest_successor_or_self
 from node.ledger.contracts.record_state import load_versions, require_record
 from node.ledger.views.disclosure import StateWithDisclosurePermits
 
@@ -146,10 +147,7 @@ class ServedDetails:
 
     def _find_served_record(self, peer: str, access: bytes, state: StateReader) -> bytes | None:
         permit = ACCESSES.get(state, access)
-        if permit is None or permit.served_height is None or not is_member_or_successor(peer, permit.member, state):
-            return None
-        # A study that may have identified records has their data keys, and could decrypt the name.
-        if permit.study is not None or permit.until_ms < self._context.wall_ms():
+        if permit is None or not may_learn_details(peer, permit, state, self._context.wall_ms()):
             return None
         return permit.record
 
