@@ -171,6 +171,8 @@ class EventStore:
                 only = "" if table == "events" else "WHERE number + ?1 IN (SELECT number FROM main.events)"
                 query = f"INSERT OR IGNORE INTO main.{table} SELECT {values} FROM old.{table} {only}"  # noqa: S608
                 self._file.execute(query, (last,))
+            # Without these, the outputs of a transformation with refused inputs would count as good.
+            self._file.execute("INSERT OR IGNORE INTO main.unusable SELECT * FROM old.unusable")
             self._add_plain_ids()
 
     def add(self, events: Iterable[NewEvent], record_ms: int) -> None:

@@ -194,6 +194,16 @@ def test_an_event_counts_once_in_any_spelling_and_can_be_declared_wrong_in_anoth
     assert [each.is_wrong for each in partners.captures["west"].store.select("1", [], "number", 9)] == [False, True]
 
 
+def test_a_successor_knows_which_inputs_of_a_transformation_its_predecessor_has_refused(tmp_path: Path) -> None:
+    with closing(EventStore(tmp_path / "old.db")) as store:
+        store.record_unusable("urn:example:relabelling", "an event", "product.recalled")
+
+    with closing(EventStore(tmp_path / "successor.db")) as successor:
+        successor.adopt(tmp_path / "old.db")
+
+        assert successor.unusable("urn:example:relabelling") == {"an event": "product.recalled"}
+
+
 def test_events_that_an_earlier_release_stored_are_found_in_another_spelling(tmp_path: Path) -> None:
     short = new_event(document(object_event(**SHORT)))
     long_id = new_event(xml_document(in_xml())).id
