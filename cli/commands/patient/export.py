@@ -452,9 +452,10 @@ def _export(
     exporter.unproved_charts = [each for each in exporter.unproved_charts if each not in proved]
     if out != folder and not is_later:
         _pack(folder, out)
+    written = folder if is_later else out
     fields = {
         "patient": did,
-        "out": str(folder if is_later else out),
+        "out": str(written),
         "records": len(records) - len(missing),
         "missing": [{"record": record["record"], "why": record["why"]} for record in missing],
         "lines": len(trail.lines),
@@ -476,7 +477,7 @@ def _export(
     fields |= {"linked": [each.fields for each in linked]} if linked else {}
     fields |= gap_json_fields(gaps, [], is_withheld=exporter.is_withheld)
     return CommandResult(fields, format_fields(shown.items()), "\n".join(notes), exit_code=code).with_sentence(
-        f"Wrote the patient's file to {out}.",
+        f"Wrote the patient's file to {written}.",
         format_count(len(records) - len(missing), "record"),
         f"without {erased:,} that the patient asked to erase" if erased else "",
         f"{len(missing) - erased:,} could not be fetched" if len(missing) > erased else "",
