@@ -226,6 +226,12 @@ class RecallReportWorker(Worker[bytes | Event]):
             held, dispensed = (unit_count(self._stock.recalled(each, runs)) for runs in found)
             if held or dispensed:
                 shares.append(RecalledUnitCounts(each, held, dispensed))
+        if len(shares) > REPORT_SERIES_MAX:
+            log.error(
+                "the report on a recalled lot has only %d of its %d series: tell the maker and the regulators the rest",
+                REPORT_SERIES_MAX,
+                len(shares),
+            )
         return tuple(shares[:REPORT_SERIES_MAX])
 
     def held(self, series: bytes, *, leaving: bool = True) -> Runs:
