@@ -440,7 +440,7 @@ class ConnectionAcceptor:
 #
 # The library's defaults lose messages (docs/adr/0006-libp2p.md); comments below mark each workaround. Messages are
 # checked synchronously, before the library keeps or forwards them: with an asynchronous validator it delivers them
-# twice (defect 7).
+# twice.
 
 
 CONTROL_ENTRIES_MAX = 64
@@ -494,7 +494,7 @@ class Gossip(Pubsub):
             max_subscriptions_per_peer=CONTROL_ENTRIES_MAX,
             allowed_topics=topics.keys(),
         )
-        # Defect 4: the library starts this number at the time in seconds. After a restart, peers would then take up
+        # The library starts this number at the time in seconds. After a restart, peers would then take up
         # to two minutes of new messages for old ones. The number must grow, and only a clock survives kill -9.
         self.counter = time.time_ns()  # noqa: TID251 - see above; it orders nothing of ours
         self.peer_queues = OutboundQueues(self.max_inbound_rpc_size)
@@ -668,16 +668,16 @@ class GossipRouter(GossipSub):
             degree_low=1,
             degree_high=1,
             heartbeat_interval=1,  # The default is 120 s.
-            adaptive_gossip_enabled=False,  # Defect 12: it stretches the heartbeat to 30-60 s.
-            spam_protection_enabled=False,  # Defect 5: 10 messages a second a peer, the rest silently dropped.
+            adaptive_gossip_enabled=False,  # The library stretches the heartbeat to 30-60 s.
+            spam_protection_enabled=False,  # It silently drops what exceeds 10 messages a second and peer.
             eclipse_protection_enabled=False,
             max_pending_messages_per_peer=8,
         )
         self._topics = topics
         self._traffic = traffic
-        # Defect 10: its scores have the wrong sign. Here, a peer that misbehaves is disconnected instead.
+        # The library's scores have the wrong sign. Here, a peer that misbehaves is disconnected instead.
         self.scorer = None
-        # Defect 11: it keeps up to 1000 whole messages. Hashes show repeats, and signed votes show contradictions.
+        # The library keeps up to 1000 whole messages. Hashes show repeats, and signed votes show contradictions.
         self.equivocation_detection = _KeepsNothing()
         # The time of every message; the library only forgets it while adaptive gossip is on.
         self.recent_message_deliveries = _KeepsNothing()
@@ -728,7 +728,7 @@ class GossipRouter(GossipSub):
 class OutboundQueues(dict[ID, RpcQueue]):
     """The library's queues to its peers, made large enough.
 
-    By default, the library silently drops what exceeds 32 messages of 1 MiB (defect 6).
+    By default, the library silently drops what exceeds 32 messages of 1 MiB.
     """
 
     def __init__(self, size_bytes_max: int) -> None:

@@ -2,8 +2,8 @@
 
 Used from the library: Noise, multistream-select, and its swarm and host, which GossipSub needs. Not used: its sockets
 (see ``tcp``), its dialler, its multiplexer (see ``yamux``), Identify, the resource manager and automatic dialling. This
-avoids defects 1 (a slot kept for each connection ever accepted), 3 (one failed connection bans a peer for 60 s) and
-13 (QUIC costs 25 times the CPU, so only TCP is offered), and the 250 ms of every connect.
+avoids a slot that is kept for each connection ever accepted, a ban of 60 s after one failed connection, and the 250 ms
+of every connect. Only TCP is offered, because QUIC costs 25 times the processor time.
 """
 
 import logging
@@ -234,7 +234,7 @@ class Libp2pTransport:
     async def _on_stream(self, stream: INetStream) -> None:
         """Let the library find the handler of a new stream, and survive its errors.
 
-        Defect 2: an exception that leaves a stream's handler ends the whole host, and hostile bytes cause exceptions
+        An exception that leaves a stream's handler ends the whole host, and hostile bytes cause exceptions
         that the library does not catch (protobuf's DecodeError, UnicodeDecodeError, StreamFailure).
         """
         peer_id = stream.muxed_conn.peer_id

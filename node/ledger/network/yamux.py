@@ -5,9 +5,9 @@ Yamux carries many streams over one encrypted connection. ``Muxer`` limits every
 It speaks the same protocol as the library's multiplexer, which has these defects:
 
 * It only logs when a peer sends beyond the window, so a member could fill our memory. Here that ends the connection.
-* A cancelled write leaves half a frame and so breaks the whole connection (defect 8). Here one task writes, and
+* A cancelled write leaves half a frame and so breaks the whole connection. Here one task writes, and
   streams give it whole frames.
-* If a reader stalls for 5 s, the other end breaks the stream, because it polls for its window (defect 9).
+* If a reader stalls for 5 s, the other end breaks the stream, because it polls for its window.
 * Each small read sends a window update. Here one is sent when half the window has been read.
 
 ``Muxer`` also needs much less CPU time, because it sends queued messages together.

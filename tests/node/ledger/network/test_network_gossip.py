@@ -27,7 +27,7 @@ async def test_what_one_member_publishes_the_others_hear_once_and_it_does_not_he
 
 
 async def test_a_burst_from_everyone_is_delivered_whole() -> None:
-    """Defect 5: the library drops what exceeds ten messages a second and a peer."""
+    """The library drops what exceeds ten messages a second and a peer."""
     nodes = nodes_named("ada", "ben", "cleo", "dora")
     async with running(*nodes):
         for number in range(50):
@@ -48,7 +48,7 @@ async def test_a_burst_from_everyone_is_delivered_whole() -> None:
 
 @pytest.mark.parametrize("size_bytes", [256 * 1024, 2 * 1024 * 1024])
 async def test_the_largest_message_allowed_is_delivered(size_bytes: int) -> None:
-    """Defect 6: the library drops what exceeds its own limits without a word."""
+    """The library drops what exceeds its own limits without a word."""
     ada, ben = nodes = nodes_named("ada", "ben", limits=NetworkLimits(gossip_size_bytes_max=size_bytes))
     async with running(*nodes):
         await ada.network.publish(TOPIC, b"small")
@@ -77,7 +77,7 @@ async def test_a_message_reaches_members_without_a_connection_to_its_publisher()
 
 
 async def test_a_restarted_member_is_heard_at_once() -> None:
-    """Defect 4: its sequence numbers began anew, and peers took up to two minutes of messages for known ones."""
+    """The library's sequence numbers began anew, and peers took up to two minutes of messages for known ones."""
     everyone = members("ada", "ben")
     ada = make_node(everyone[0], everyone)
     ben = make_node(everyone[1], everyone)

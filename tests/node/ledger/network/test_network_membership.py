@@ -248,7 +248,7 @@ async def test_two_that_dial_each_other_at_once_keep_one_connection(monkeypatch:
 
 
 async def test_a_member_may_come_and_go_as_often_as_it_likes() -> None:
-    """Defect 1: the library keeps a slot for every connection that it ever accepted."""
+    """The library keeps a slot for every connection that it ever accepted."""
     everyone = members("ada", "ben")
     ada = make_node(everyone[0], everyone, NetworkLimits(handshakes_max=4))
     async with running(ada, meshed=False):

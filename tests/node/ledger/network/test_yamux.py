@@ -70,7 +70,7 @@ async def test_a_reader_that_stalls_stops_its_own_stream_only() -> None:
 
 
 async def test_a_write_that_is_cancelled_breaks_its_own_stream_only() -> None:
-    """Defect 8: with the library the whole connection is torn."""
+    """With the library the whole connection is torn."""
     async with running_muxers() as (dialler, listener):
         abandoned, unread = await stream_between(dialler, listener)
         with trio.move_on_after(0.05) as scope:
