@@ -9,11 +9,13 @@ import { h, icon } from './view.js';
  * @property {unknown} [aside] a time or a count, beside the title
  * @property {unknown} [deed] the line that matters most
  * @property {unknown} [note]
+ * @property {unknown} [end] a count or a value, before the arrow
+ * @property {'' | 'red' | 'amber'} [tone] the colour of a deed that warns
  */
 
 /**
  * @param {string} name
- * @param {'' | 'red' | 'off'} tone
+ * @param {'' | 'red' | 'amber' | 'off'} tone
  */
 export const iconBadge = (name, tone = '') => html`<span class="badge ${tone}" aria-hidden="true">${icon(name)}</span>`;
 
@@ -21,12 +23,13 @@ export const iconBadge = (name, tone = '') => html`<span class="badge ${tone}" a
 export const personBadge = (initials) => (initials ? html`<span class="badge" aria-hidden="true">${initials}</span>` : iconBadge('person'));
 
 /** @param {Row} row */
-export const rowFace = ({ title, badge, aside, deed, note }) => html`${badge ?? omitted}
-  <span class="row-text">
+export const rowFace = ({ title, badge, aside, deed, note, end, tone = '' }) => html`${badge ?? omitted}
+  <span class="row-text ${tone}">
     <span class="row-title"><strong>${title}</strong> ${aside ? html`<span class="soft when">${aside}</span>` : omitted}</span>
     ${deed ? html`<span class="deed">${deed}</span>` : omitted}
     ${note ? html`<span class="soft">${note}</span>` : omitted}
-  </span>`;
+  </span>
+  ${end ? html`<span class="soft row-end">${end}</span>` : omitted}`;
 
 /**
  * @param {Record<string, unknown> & { href: string }} attributes
