@@ -126,7 +126,8 @@ def test_the_specialist_has_one_line_for_her_and_she_sees_which_letter_was_read(
         pc.press("#open-summary")
         pc.see("#chart[aria-busy=false]", "apixaban")
         pc.see("main", "Difficult airway")  # It is in her other chart.
-        pc.see("#basis", "Recalls may be missing")
+        pc.press("#limits summary")
+        pc.see("#limits", "Recalls may be missing")
 
         client(pilot, "north", "rosa").consents.revoke_all(to="falk")
         assert not read_by_specialist(pilot)

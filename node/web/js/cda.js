@@ -1,6 +1,7 @@
 // Reads the narrative of a CDA document as a FHIR Composition, and a scanned one as a DocumentReference.
-// The node converts the coded entries into records of their own.
+// The node converts the coded entries into records of their own. Both get a `letterhead`, which only the letter's view reads.
 import { base64, utf8 } from './bytes.js';
+import { dayOfTimestamp } from './hl7_text.js';
 
 const DEPTH_MAX = 4;
 
@@ -8,8 +9,30 @@ const DEPTH_MAX = 4;
 const elementsAt = (parent, path) => path.split('/')
   .reduce((found, name) => found.flatMap((each) => [...each.children].filter(({ localName }) => localName === name)), [parent]);
 
+/** @type {(node: Node | undefined) => string} */
+const textIn = (node) => node?.textContent?.replace(/\s+/g, ' ').trim() ?? '';
+
 /** @type {(parent: Element) => string} */
-const titleOf = (parent) => elementsAt(parent, 'title')[0]?.textContent?.replace(/\s+/g, ' ').trim() ?? '';
+const titleOf = (parent) => textIn(elementsAt(parent, 'title')[0]);
+
+/** @type {(parent: Element, path: string) => string | undefined} */
+const dayAt = (parent, path) => dayOfTimestamp(elementsAt(parent, path)[0]?.getAttribute('value'));
+
+/** @type {(person: Element) => string} The first name that a person has. */
+function nameOf(person) {
+  const [name] = elementsAt(person, 'name');
+  return name?.children.length ? [...name.childNodes].filter((part) => part.nodeType !== part.COMMENT_NODE).map(textIn).filter(Boolean).join(' ') : textIn(name);
+}
+
+/** @param {Element} root */
+function readLetterhead(root) {
+  const patients = elementsAt(root, 'recordTarget/patientRole/patient');
+  return {
+    name: patients.map(nameOf).join(', '),
+    born: patients.length === 1 ? dayAt(patients[0], 'birthTime') : undefined,
+    authors: elementsAt(root, 'author/assignedAuthor/assignedPerson').map(nameOf),
+  };
+}
 
 /** @type {(section: Element, depth: number) => object} Sections below `DEPTH_MAX` stand beside their parents. */
 function readSection(section, depth) {
@@ -37,9 +60,10 @@ function readAttachment(body) {
  */
 export function readCda(root) {
   if (root.localName !== 'ClinicalDocument') return null;
-  const date = elementsAt(root, 'effectiveTime')[0]?.getAttribute('value')?.match(/^(\d{4})(\d\d)?(\d\d)?/)?.slice(1).filter(Boolean).join('-');
+  const date = dayAt(root, 'effectiveTime');
+  const letterhead = readLetterhead(root);
   const [file] = elementsAt(root, 'component/nonXMLBody/text');
-  if (file) return { resourceType: 'DocumentReference', description: titleOf(root), date, content: [{ attachment: readAttachment(file) }] };
+  if (file) return { resourceType: 'DocumentReference', description: titleOf(root), date, letterhead, content: [{ attachment: readAttachment(file) }] };
   const section = elementsAt(root, 'component/structuredBody/component/section').map((each) => readSection(each, 1));
-  return { resourceType: 'Composition', title: titleOf(root), date, section };
+  return { resourceType: 'Composition', title: titleOf(root), date, letterhead, section };
 }

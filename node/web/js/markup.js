@@ -4,6 +4,7 @@
 /**
  * @typedef {{ blocks: Block[], isHeading: boolean, columns: number, rows: number }} Cell
  * @typedef {string | Cell[][]} Block A text with line breaks, or the rows of a table.
+ * @typedef {Block | { heading: string } | { items: Layout[][], start: number | null }} Layout Also a heading, or a list, whose numbers may `start` somewhere.
  */
 
 const DEPTH_MAX = 100;
@@ -15,6 +16,10 @@ const ON_OWN_LINE = setOf('p paragraph div br hr pre blockquote address section 
 const NEVER_SHOWN = setOf('script style head template');
 const STRUCK_OUT = setOf('del s strike');
 const ROW_GROUPS = setOf('thead tbody tfoot');
+const HEADINGS = setOf('h1 h2 h3 h4 h5 h6 caption');
+const LISTS = setOf('ul ol list');
+const ITEMS = setOf('li item');
+const PARAGRAPHS = setOf('p paragraph');
 const [LOWERED, RAISED] = ['0123456789+-−', '⁰¹²³⁴⁵⁶⁷⁸⁹⁺⁻⁻'];
 
 const policy = /** @type {any} */ (globalThis).trustedTypes?.createPolicy('inert-markup', { createHTML: String });
@@ -41,18 +46,28 @@ const nameOf = ({ localName }) => localName.toLowerCase();
 /** @type {(text: string) => string} */
 const raise = (text) => (/^[\d+−-]+$/.test(text) ? [...text].map((sign) => RAISED[LOWERED.indexOf(sign)]).join('') : text && `^${text}`);
 
+/** @type {(list: Element) => boolean} A list with anything else between its items is read as lines, which keeps their order. */
+const isPlainList = (list) => [...list.childNodes].every((node) => (node.nodeType === node.ELEMENT_NODE
+  ? ITEMS.has(nameOf(/** @type {Element} */ (node))) || (node === list.firstElementChild && nameOf(/** @type {Element} */ (node)) === 'caption')
+  : node.nodeType === node.COMMENT_NODE || !node.textContent?.trim()));
+
 class BlockReader {
-  /** @type {Block[]} */
+  /** @type {Layout[]} */
   #blocks = [];
   #text = '';
   #closedNames;
+  #keepsLayout;
 
-  /** @param {Set<string> | null} closedNames The elements that have an end tag somewhere; null if all have one. */
-  constructor(closedNames) {
+  /**
+   * @param {Set<string> | null} closedNames The elements that have an end tag somewhere; null if all have one.
+   * @param {boolean} keepsLayout Whether headings, paragraphs and lists are blocks of their own, and not only lines.
+   */
+  constructor(closedNames, keepsLayout) {
     this.#closedNames = closedNames;
+    this.#keepsLayout = keepsLayout;
   }
 
-  /** @type {(parent: Element, depth: number) => Block[]} */
+  /** @type {(parent: Element, depth: number) => Layout[]} */
   read(parent, depth) {
     this.#addChildren(parent, depth);
     this.#endText();
@@ -85,7 +100,7 @@ class BlockReader {
 
   /** @type {(element: Element, depth: number) => Block[]} */
   #blocksIn(element, depth) {
-    return this.#isDeleted(element) ? [] : new BlockReader(this.#closedNames).read(element, depth);
+    return this.#isDeleted(element) ? [] : /** @type {Block[]} */ (new BlockReader(this.#closedNames, false).read(element, depth));
   }
 
   /** @type {(element: Element, depth: number) => void} */
@@ -96,12 +111,36 @@ class BlockReader {
     else if (name === 'sup') this.#text += raise(flatten(this.#blocksIn(element, depth)));
     // A dose of 5 with the footnote 1 must not read as 51.
     else if (name === 'footnote') this.#text += ` [${flatten(this.#blocksIn(element, depth))}] `;
+    else if (this.#keepsLayout && HEADINGS.has(name)) this.#addHeading(element, depth);
+    else if (this.#keepsLayout && LISTS.has(name) && isPlainList(element)) this.#addList(element, depth);
     else {
-      const edge = ON_OWN_LINE.has(name) ? '\n' : '';
-      this.#text += edge;
+      this.#addEdge(name);
       this.#addChildren(element, depth);
-      this.#text += edge;
+      this.#addEdge(name);
     }
+  }
+
+  /** @param {string} name */
+  #addEdge(name) {
+    if (this.#keepsLayout && PARAGRAPHS.has(name)) this.#endText();
+    else if (ON_OWN_LINE.has(name)) this.#text += '\n';
+  }
+
+  /** @type {(element: Element, depth: number) => void} */
+  #addHeading(element, depth) {
+    this.#endText();
+    const heading = flatten(this.#blocksIn(element, depth));
+    if (heading) this.#blocks.push({ heading });
+  }
+
+  /** @type {(list: Element, depth: number) => void} A caption stands above the list. */
+  #addList(list, depth) {
+    for (const caption of [...list.children].filter((each) => !ITEMS.has(nameOf(each)))) this.#addElement(caption, depth + 1);
+    this.#endText();
+    const items = [...list.children].filter((each) => ITEMS.has(nameOf(each)) && !this.#isDeleted(each))
+      .map((item) => new BlockReader(this.#closedNames, true).read(item, depth + 1));
+    const isNumbered = nameOf(list) === 'ol' || list.getAttribute('listType') === 'ordered';
+    if (items.flat().length) this.#blocks.push({ items, start: isNumbered ? parseInt(list.getAttribute('start') ?? '') || 1 : null });
   }
 
   /** @type {(table: Element, depth: number) => void} What is no row, such as a caption, stands above the table. */
@@ -117,18 +156,27 @@ class BlockReader {
   }
 }
 
+/** @type {(markup: string, keepsLayout: boolean) => Layout[]} */
+function readMarkup(markup, keepsLayout) {
+  if (!markup) return [];
+  // XML comes first: in HTML, an empty element such as `<sup/>` would swallow what follows.
+  const root = parseXml(`<div>${markup}</div>`);
+  if (root) return new BlockReader(null, keepsLayout).read(root, 0);
+  const closed = new Set(markup.toLowerCase().match(/(?<=<\/)\w+/g));
+  return new BlockReader(closed, keepsLayout).read(parse(markup, 'text/html').documentElement, 0);
+}
+
 /**
  * Return the texts and tables of HTML, of a FHIR narrative or of a CDA narrative, without what their author has deleted.
  * @param {string} markup
  */
-export function readBlocks(markup) {
-  if (!markup) return [];
-  // XML comes first: in HTML, an empty element such as `<sup/>` would swallow what follows.
-  const root = parseXml(`<div>${markup}</div>`);
-  if (root) return new BlockReader(null).read(root, 0);
-  const closed = new Set(markup.toLowerCase().match(/(?<=<\/)\w+/g));
-  return new BlockReader(closed).read(parse(markup, 'text/html').documentElement, 0);
-}
+export const readBlocks = (markup) => /** @type {Block[]} */ (readMarkup(markup, false));
+
+/**
+ * The same with its headings, paragraphs and lists.
+ * @param {string} markup
+ */
+export const readLayout = (markup) => readMarkup(markup, true);
 
 /**
  * Return blocks as one text, for searching and comparing. An empty cell keeps its place.

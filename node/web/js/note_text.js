@@ -19,8 +19,14 @@ export function decoded(bytes, charset) {
 /** The text in some bytes or in base64; empty if they are another kind of file. Without a media type, it is guessed. */
 export const textOf = (content, type = '') => flatten(blocksOfFile(content, type));
 
-/** The same with its tables. */
-export function blocksOfFile(content, type = '') {
+/**
+ * The same with its tables, or with all that `read` keeps of HTML.
+ * @template [T=import('./markup.js').Block]
+ * @param {string | Uint8Array} content
+ * @param {(markup: string) => T[]} [read]
+ * @returns {(T | string)[]}
+ */
+export function blocksOfFile(content, type = '', read = readBlocks) {
   if ((type && !/^(text\/(?!rtf|xml)|application\/xhtml)/i.test(type)) || content.length > BYTES_MAX) return [];
   let text;
   try {
@@ -29,5 +35,5 @@ export function blocksOfFile(content, type = '') {
     return []; // It is not base64.
   }
   if (/[\0-\x08\x0e-\x19]/.test(text) || /^\s*(%PDF|\{\\rtf)/.test(text) || (!type && /^\s*[<{]/.test(text))) return [];
-  return /html/i.test(type) ? readBlocks(text) : [text.trim().replace(/\r\n?/g, '\n')].filter(Boolean);
+  return /html/i.test(type) ? read(text) : [text.trim().replace(/\r\n?/g, '\n')].filter(Boolean);
 }

@@ -33,17 +33,35 @@ export const saveFile = (record, file) => save(file.content, downloadName(record
 export const saveRecord = (record, { content, details }) => saveFile(record, { content, type: details?.type ?? '', name: details?.name ?? '' });
 
 /**
- * Return a button for each attachment of a resource that is no text. One that the browser can show leaves no file behind.
+ * A button that opens a file in a tab of its own, which leaves no file behind. If the browser cannot show it, the button saves it.
+ * @param {Uint8Array} beginning
+ * @param {() => Uint8Array} contentOf
+ * @param {() => void} saveIt
+ */
+function fileButton(beginning, contentOf, saveIt) {
+  const type = typeToShow(beginning);
+  // Many phones have no viewer. They would save the file under a random name, and open an empty tab.
+  const canShow = type && (type !== 'application/pdf' || navigator.pdfViewerEnabled !== false);
+  const kind = extensionOf({ content: beginning }).toUpperCase();
+  const label = type ? words(canShow ? 'whole.openFile' : 'whole.saveKind', { type: kind }) : words('whole.saveFile');
+  return html`<button class="attachment no-print" @click=${doing(() => (canShow ? showFile(contentOf(), type) : saveIt()))}>${label}</button>`;
+}
+
+/** @type {(record: string, attachment: { base64: string, type: string }) => unknown} */
+export const attachmentButton = (record, { base64, type }) =>
+  fileButton(beginningOf(base64), () => fromBase64(base64), () => saveFile(record, { content: fromBase64(base64), type }));
+
+/** @type {(record: string, opened: Parameters<typeof saveRecord>[1]) => unknown} For a record that is itself a file. */
+export const ownFileButton = (record, opened) =>
+  (typeToShow(opened.content) ? fileButton(opened.content, () => opened.content, () => saveRecord(record, opened)) : html`<p class="soft">${words('whole.inFile')}</p>`);
+
+/**
+ * Return a button for each attachment of a resource that is no text.
  * @param {string} record
  * @param {Record<string, any>} resource
  */
-export const attachmentButtons = (record, resource) => attachmentsOf(resource).filter(({ base64, type }) => !textOf(base64, type)).map(({ base64, type }) => {
-  const beginning = beginningOf(base64);
-  const shownAs = typeToShow(beginning);
-  const open = doing(() => (shownAs ? showFile(fromBase64(base64), shownAs) : saveFile(record, { content: fromBase64(base64), type })));
-  const label = shownAs ? words('whole.openFile', { type: extensionOf({ content: beginning }).toUpperCase() }) : words('whole.saveFile');
-  return html`<button class="attachment no-print" @click=${open}>${label}</button>`;
-});
+export const attachmentButtons = (record, resource) =>
+  attachmentsOf(resource).filter(({ base64, type }) => !textOf(base64, type)).map((each) => attachmentButton(record, each));
 
 /** @param {string} base64 An attachment is decoded only when somebody opens it. */
 function beginningOf(base64) {

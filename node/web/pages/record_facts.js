@@ -68,7 +68,7 @@ const LABELS = new Map(Object.entries(ELEMENTS).flatMap(([label, names]) => name
 const CHOICE = /(CodeableConcept|Reference|DateTime|Instant|Period|Quantity|Range|Ratio|String|Boolean|Integer|Age|Time|Date)$/;
 const PARTS = ['component', 'reaction', 'section', 'condition', 'provision', 'activity', 'detail'];
 // These serve programs: they tell a reader nothing that the other elements do not.
-const TECHNICAL = ['resourceType', 'id', 'meta', 'identifier', 'language', 'contained', 'encounter', 'entry'];
+const TECHNICAL = ['resourceType', 'id', 'meta', 'identifier', 'language', 'contained', 'encounter', 'entry', 'letterhead'];
 const DEPTH_MAX = 6;
 
 /** @param {string} code */

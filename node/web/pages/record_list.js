@@ -6,12 +6,12 @@ import { resourceShown } from '../js/fhir_xml.js';
 import { fetchFileDetails } from '../js/file_details.js';
 import { findMember } from '../js/ledger.js';
 import { get, nowS } from '../js/node.js';
-import { blocksOfFile, textOf } from '../js/note_text.js';
+import { textOf } from '../js/note_text.js';
 import { inParallel, readRecords } from '../js/records.js';
 import { number, stated, words } from '../words/words.js';
 import { personOverview } from './matched_charts.js';
 import { counted } from './names.js';
-import { drawBlocks, saveFile, saveRecord } from './narrative.js';
+import { saveFile, saveRecord } from './narrative.js';
 import { rowsOf } from './record_rows.js';
 import { entriesOf } from './summary/contents.js';
 import { isMessage } from './summary/derived.js';
@@ -224,7 +224,7 @@ function contentOf(file, records) {
   const entries = all.filter(({ record }) => byId.has(record));
   const files = entries.flatMap(({ record, type, resource, details }) =>
     (type ? readable(resource).attachments : [{ bytes: here.opened.get(record).content, title: details?.name || record.slice(0, 12), date: details?.date }])
-      .map((each) => fileLine(here, record, byId.get(record).custodian, each)));
+      .map((each) => fileLine(file, record, byId.get(record).custodian, each)));
   // What is measured again and again is one row, with its newest value. So is a prescription that is only renewed.
   const said = grouped(rowsOf(entries.filter(({ type }) => type), finder(all), now, summarise(open, now).sections).filter(({ isIndex }) => !isIndex), (entry, place) => {
     const { title, detail, value, type, status, notes, isCancelled, parts } = entry;
@@ -300,10 +300,9 @@ function resultOf({ value, parts, flag, status, isFinal, isUncompared, unknown }
     isUncompared && softly([words('chart.notCompared')]), unknown.length > 0 && mark(words('chart.check'))];
 }
 
-function fileLine(here, record, custodian, { bytes, base64, title, type, date }) {
+function fileLine(file, record, custodian, { bytes, base64, title, type, date }) {
+  const { here } = file;
   const name = title || words('records.file', { hospital: here.names.hospital(custodian) });
   const press = () => (bytes ? saveRecord(record, here.opened.get(record)) : saveFile(record, { content: fromBase64(base64), type }));
-  const text = textOf(bytes ?? base64, type);
-  return h('li', {}, h('span', {}, name, softly([date && stated(date)])), h('button', { onclick: press }, words('records.save', { name: '' })),
-    text && h('div', { class: 'wide' }, summary(words('records.read'), drawBlocks(blocksOfFile(bytes ?? base64, type)))));
+  return h('li', {}, h('span', {}, recordButton(file, name, [record]), softly([date && stated(date)])), h('button', { onclick: press }, words('records.save', { name: '' })));
 }

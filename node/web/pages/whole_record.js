@@ -1,15 +1,18 @@
-// The records behind a line: their facts in words, and their source under a fold. Only the original of a converted one is fetched, on demand.
+// The records behind a line: a letter as a letter, and all else as facts in words. The source is under a fold.
+// Only the original of a converted one is fetched, on demand.
 import { list, readable } from '../js/fhir.js';
 import { resourceShown } from '../js/fhir_xml.js';
 import { get } from '../js/node.js';
 import { blocksOfFile, plainText, textOf } from '../js/note_text.js';
 import { stated, words } from '../words/words.js';
-import { attachmentButtons, drawBlocks, saveRecord } from './narrative.js';
+import { showLetter } from './letter/paper.js';
+import { isLetter, readLetter } from './letter/reading.js';
+import { attachmentButton, attachmentButtons, drawBlocks, ownFileButton, saveRecord } from './narrative.js';
 import { factsOf } from './record_facts.js';
 import { entriesOf } from './summary/contents.js';
-import { isDerived, originalOf } from './summary/derived.js';
-import { finder, momentOf } from './summary/entries.js';
-import { ask, doing, h, rows } from './view.js';
+import { isDerived, isMessage, originalOf } from './summary/derived.js';
+import { finder, momentOf, unique } from './summary/entries.js';
+import { ask, doing, h, present, rows } from './view.js';
 
 /** @typedef {Record<string, any>} RecordFile The class of record_list.js, which has no types. */
 
@@ -54,15 +57,21 @@ function openEntries(file) {
   return read;
 }
 
+/** @type {(file: RecordFile, record: string) => import('./record_facts.js').Entry[]} */
+const entriesIn = (file, record) => openEntries(file).all.filter((entry) => entry.record === record);
+
+/** @type {(file: RecordFile, record: string) => boolean} */
+const hasLetter = (file, record) => entriesIn(file, record).slice(0, 1).some(isLetter);
+
 /**
- * The facts of each entry in a record. A reference may lead to any record that is open.
+ * The facts of the entries in a record. A reference may lead to any record that is open.
  * @param {RecordFile} file
  * @param {string} record
- * @param {{ isPrinted?: boolean }} [options] Paper has no source under a fold.
+ * @param {{ isPrinted?: boolean, entries?: import('./record_facts.js').Entry[] }} [options] Paper has no source under a fold.
  */
-function inWords(file, record, { isPrinted = false } = {}) {
-  const { all, find } = openEntries(file);
-  return all.filter((entry) => entry.record === record).map((entry) => {
+function inWords(file, record, { isPrinted = false, entries = entriesIn(file, record) } = {}) {
+  const { find } = openEntries(file);
+  return entries.map((entry) => {
     const { facts, unsaid } = factsOf(entry, find);
     return h('section', {}, entry.unknown.length > 0 && h('p', {}, h('strong', {}, words(isPrinted ? 'document.notUnderstood' : 'whole.notUnderstood'))),
       factList(facts), attachmentButtons(record, entry.resource),
@@ -149,7 +158,7 @@ function originalButton(file, original) {
   const place = h('span', { role: 'status' });
   const open = doing(async () => {
     const record = await openOriginal(file, original);
-    if (record) ask(words('whole.original'), wholeRecords(file, [record]));
+    if (record) showRecords(file, words('whole.original'), [record]);
     else place.replaceChildren(words('whole.originalClosed'));
   });
   place.append(h('button', { class: 'plain original', 'aria-haspopup': 'dialog', onclick: open }, words('whole.openOriginal')));
@@ -166,19 +175,102 @@ function recordOf(file, record, isOpen) {
   const { content } = opened;
   const resource = resourceShown(content);
   const heading = headingOf(file, record, resource);
+  if (hasLetter(file, record)) return h('li', {}, recordButton(file, heading, [record]));
   const body = h('div', { class: 'stack' });
-  const original = resource && isDerived(resource) ? originalOf({ resource }) : '';
+  const original = isDerived(resource) ? originalOf({ resource }) : '';
   const actions = () => h('p', { class: 'row' }, requestButtons(file, record, heading), original ? originalButton(file, original) : null,
     h('button', { class: 'plain', onclick: () => saveRecord(record, opened) }, words(original ? 'whole.saveConverted' : 'whole.save')));
-  const fill = () => body.replaceChildren(...(resource
-    ? [...inWords(file, record), h('details', { class: 'source-fold' }, h('summary', {}, words(original ? 'whole.converted' : 'whole.source')), elementsOf(resource, 0))]
-    : [h('p', { class: 'written' }, textOf(content) || words('whole.inFile'))]), actions());
+  const fill = () => body.replaceChildren(...inWords(file, record),
+    h('details', { class: 'source-fold' }, h('summary', {}, words(original ? 'whole.converted' : 'whole.source')), elementsOf(resource, 0)), actions());
   if (isOpen) fill();
   return h('li', {}, h('details', { class: 'wide', open: isOpen, ontoggle: () => body.childElementCount || fill() }, h('summary', {}, heading), body));
 }
 
 /**
- * Some records as folds. The first is open.
+ * The one fold of a letter: a message as it was sent, or the other entries in words and all elements. It is filled when it is opened.
+ * @param {RecordFile} file
+ * @param {string} record
+ * @param {unknown} more
+ */
+function dataFold(file, record, more) {
+  const entries = entriesIn(file, record);
+  const resource = resourceShown(file.here.opened.get(record).content);
+  if (!resource && !isMessage(entries[0])) return null;
+  const body = h('div', { class: 'stack' });
+  const data = () => (resource ? [inWords(file, record, { entries: entries.filter((each) => !isLetter(each)) }), elementsOf(resource, 0)]
+    : h('p', { class: 'written code' }, entries[0].text));
+  const fill = () => body.childElementCount || body.append(...present([more, data()]));
+  return h('details', { class: 'source-fold', ontoggle: fill }, h('summary', {}, words('letter.data')), body);
+}
+
+/**
+ * The actions and the fold below a letter.
+ * @param {RecordFile} file
+ * @param {string} record
+ * @param {string[]} copies Other records with the same text.
+ */
+function belowLetter(file, record, copies) {
+  const opened = file.here.opened.get(record);
+  const resource = resourceShown(opened.content);
+  const original = resource && isDerived(resource) ? originalOf({ resource }) : '';
+  const save = h('button', { class: 'save', onclick: () => saveRecord(record, opened) }, words(original ? 'whole.saveConverted' : 'whole.save'));
+  return [
+    copies.length > 0 && h('div', { class: 'copies' }, h('p', { class: 'soft' }, words('letter.copies')), wholeRecords(file, copies)),
+    h('div', { class: 'letter-actions' }, requestButtons(file, record, headingOf(file, record, resource)), original ? originalButton(file, original) : save),
+    dataFold(file, record, original ? save : null),
+  ].filter(Boolean);
+}
+
+/**
+ * Show the first of some records as a letter. The others have the same text.
+ * @param {RecordFile} file
+ * @param {string[]} records
+ * @param {string[]} told Warnings that only the summary knows.
+ */
+function openLetter(file, [record, ...copies], told) {
+  const { me, names, opened } = file.here;
+  const letter = readLetter(entriesIn(file, record), openEntries(file).find);
+  const disputes = [record, ...copies].map((each) => file.listed.get(each).dispute).filter(Boolean).map((state) => words(`chart.dispute.${state}`));
+  /** @param {import('./letter/reading.js').Part} part */
+  function drawOther({ facts, attachment }) {
+    if (facts) return factList(factsOf(facts, openEntries(file).find).facts);
+    return h('div', { class: 'row' }, attachment ? [attachmentButton(record, attachment), attachment.title] : ownFileButton(record, opened.get(record)));
+  }
+  showLetter({ ...letter, warnings: unique([...disputes, ...letter.warnings, ...told]) }, {
+    hospital: names.hospital(file.listed.get(record).custodian),
+    chart: names.hasPatient(file.patient) ? names.patient(file.patient) : '',
+    isOwn: file.patient === me.did,
+    drawOther,
+    above: null,
+    below: belowLetter(file, record, copies),
+  });
+}
+
+/**
+ * Show the letter behind a line of the summary. Return false if its record is no letter.
+ * @param {RecordFile} file
+ * @param {Record<string, any>} line
+ */
+export function showLetterOf(file, { records, stressed, attachedTo }) {
+  // Among the notes, a report with results stands for its written form.
+  if (!attachedTo && !hasLetter(file, records[0])) return false;
+  openLetter(file, records, stressed);
+  return true;
+}
+
+/**
+ * Show some records in front of the page: a single letter as a letter, and all else as a list.
+ * @param {RecordFile} file
+ * @param {string} title
+ * @param {string[]} records
+ */
+export function showRecords(file, title, records) {
+  if (records.length === 1 && hasLetter(file, records[0])) openLetter(file, records, []);
+  else ask(title, wholeRecords(file, records));
+}
+
+/**
+ * Some records as folds, of which the first is open. A letter is a button.
  * @param {RecordFile} file
  * @param {string[]} records
  */
@@ -190,8 +282,9 @@ export const wholeRecords = (file, records) =>
  * @param {RecordFile} file
  * @param {string} title
  * @param {string[]} records
+ * @returns {HTMLElement}
  */
 export function recordButton(file, title, records) {
-  const open = () => ask(title, wholeRecords(file, records));
+  const open = () => showRecords(file, title, records);
   return h('button', { class: 'record', 'aria-haspopup': 'dialog', title: words('whole.open'), onclick: open }, title);
 }

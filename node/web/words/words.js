@@ -104,6 +104,8 @@ export function shortDay(moment) {
 export const time = (moment) => dated(moment, { dateStyle: 'medium', timeStyle: 'short' });
 /** A birth date is the same day in every time zone. */
 export const birthday = (date) => (date.length === 10 ? day(`${date}T12:00`) : stated(date));
+/** A date of a record with the name of its month written out. */
+export const dateInFull = (moment) => (moment.length > 10 ? day(moment) : birthday(moment));
 /** A date of a record, as exactly as it is stated: a year, a month, a day. */
 export function stated(moment) {
   if (/^\d{4}$/.test(moment)) return moment;

@@ -7,7 +7,7 @@ import { drawn } from './document.mjs';
 import { ageWords } from '../../../node/web/pages/chart/banner.js';
 import { entriesOf } from '../../../node/web/pages/summary/contents.js';
 import { eventsOf, timelineOf } from '../../../node/web/pages/summary/events.js';
-import { wholeRecords } from '../../../node/web/pages/whole_record.js';
+import { showRecords, wholeRecords } from '../../../node/web/pages/whole_record.js';
 
 /** The page with these resources or texts open, and `unopened` more records of each category. */
 async function pageOf(contents, unopened = 0, options = {}) {
@@ -288,7 +288,8 @@ test('a saved record has the extension of its content or media type, and never o
     const lists = drawn(chart.place.all('[data-kind]'));
     await lists.all('.show')[0].happens('click');
     pressSave(lists);
-    pressSave(drawn(wholeRecords(file, ['r-0'])));
+    showRecords(file, '', ['r-0']);
+    pressSave(document.body.lastElementChild.all('.letter-actions')[0]);
     assert.deepEqual(saved.splice(0), [name, name]);
   }
   const { file } = await openChart([{ hospital: 'North', content: result({}) }]);

@@ -8,6 +8,10 @@ import { isSafetyCritical } from '../../../node/web/pages/summary/summary.js';
 
 const pageOf = async (records, options) => (await openChart(records.map((each) => ({ hospital: 'North', ...each })), options)).page;
 const entriesIn = (page, id) => sightOf(page).entries.filter(({ section }) => section === id).map(({ text }) => text);
+const letterOf = async (content) => {
+  (await pageOf([{ content }])).all('[data-section=notes] .record')[0].click();
+  return document.body.lastElementChild;
+};
 const cda = (body) => `<ClinicalDocument xmlns="urn:hl7-org:v3"><title>Letter</title><component>${body}</component></ClinicalDocument>`;
 const withSection = (code, text) => cda(`<structuredBody><component><section><code code="${code}"/><text>${text}</text></section></component></structuredBody>`);
 const inHtml = (text) => ({ resourceType: 'DocumentReference', content: [{ attachment: { contentType: 'text/html', data: btoa(text) } }] });
@@ -18,13 +22,13 @@ test('each cell of a table stays under its heading, in CDA, FHIR and HTML', asyn
   const table = '<table><tr><th>Drug</th><th>Morning</th><th>Noon</th><th>Night</th></tr><tr><td>Insulin</td><td colspan="2"/><td>24 units</td></tr></table>';
   const composition = { resourceType: 'Composition', section: [{ text: { div: `<div xmlns="http://www.w3.org/1999/xhtml">${table}</div>` } }] };
   for (const content of [withSection('10160-0', table), composition, inHtml(table.replaceAll('</td>', '&nbsp;'))]) {
-    const [, row] = (await pageOf([{ content }])).all('.narrative tr');
+    const [, row] = (await letterOf(content)).all('.narrative tr');
     assert.deepEqual([...row.cells].map((cell) => [cell.wording, cell.colSpan]), [['Insulin', 1], ['', 2], ['24 units', 1]]);
   }
 });
 
 test('no element or attribute of a letter enters the page', async () => {
-  const page = await pageOf([{ content: inHtml('<script>run()</script><img src=x onerror=run()><table onclick=run()><tr><td><a href="javascript:run()">Dose') }]);
+  const page = await letterOf(inHtml('<script>run()</script><img src=x onerror=run()><table onclick=run()><tr><td><a href="javascript:run()">Dose'));
   assert.match(page.all('.narrative')[0].wording, /^Dose$/);
   assert.doesNotMatch(page.innerHTML, /run\(|<img/);
 });

@@ -221,8 +221,10 @@ test('a refutation or an end without a date names only its hospital', async () =
   assert.match(await textOf('Condition', { clinicalStatus: coded('resolved'), onsetString: 'childhood' }), /marked resolved at North/);
 });
 
-test('the chart says that planned operations are not copied', async () => {
-  assert.match((await seen([north(STAY)])).text, /Planned operations, .* are not copied/);
+test('the limits of every chart are folded on a screen and open on paper, and what is not loaded is in sight', async () => {
+  const { page } = await openChart([north(STAY)], { unopened: 3 });
+  assert.match(sightOf(page).text, /Sources Made from 1 record of North\. There may be others\. Not loaded: .*\(3\)\. .*What this summary leaves out$/);
+  assert.match(sightOf(page, 'print').text, /Planned operations, .* are not copied/);
 });
 
 test('"no known allergies" leaves the banner for a later allergy, unless it says more', async () => {

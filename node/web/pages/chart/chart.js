@@ -290,7 +290,7 @@ export function summaryOf(contents) {
 }
 
 /**
- * What the summary is made from, and what it is not.
+ * What the summary is made from, and what is not loaded. Its standing limits are folded, except on paper.
  * @param {Contents} contents
  */
 function sourcesOf(contents) {
@@ -299,11 +299,13 @@ function sourcesOf(contents) {
   const lacking = categories.filter((each) => contents.unopened(each)).map((each) => `${words(`kind.${each}`)} (${contents.unopened(each)})`);
   const paperwork = contents.paperwork(...categories);
   const others = contents.section('others');
-  return html`<section class="panel" data-section="others"><h2>${words('chart.sources')}</h2><p class="note" id="basis">${[
-    records.length && words('chart.basis', { count: records.length, hospitals: listed(hospitals) }),
-    lacking.length && words('chart.notOpened', { kinds: lacking.join(', ') }), paperwork && words('chart.paperwork', { count: paperwork }), words('chart.onlyPermitted'),
-    // Every clinician reads this, so it reveals no exclusion.
-    !contents.isPlain && words('chart.recallsLimited'),
-    !contents.isPlain && words('chart.scannedProducts'),
-  ].filter(Boolean).join(' ')}</p>${linesOf(contents, others.lines, 'others')}${restOf(contents, others)}</section>`;
+  const basis = [
+    records.length && `${words('chart.basis', { count: records.length, hospitals: listed(hospitals) })} ${words('chart.mayBeOthers')}`,
+    lacking.length && words('chart.notOpened', { kinds: lacking.join(', ') }), paperwork && words('chart.paperwork', { count: paperwork }),
+  ];
+  // These hold for every chart. Every clinician reads them, so they reveal no exclusion.
+  const limits = ['chart.onlyPermitted', ...contents.isPlain ? [] : ['chart.recallsLimited', 'chart.scannedProducts']];
+  return html`<section class="panel" data-section="others"><h2>${words('chart.sources')}</h2><p class="note" id="basis">${basis.filter(Boolean).join(' ')}</p>${
+    linesOf(contents, others.lines, 'others')}${restOf(contents, others)}<details class="group" id="limits"><summary>${words('chart.leavesOut')}</summary><p class="note">${
+    limits.map((key) => words(key)).join(' ')}</p></details></section>`;
 }

@@ -5,7 +5,7 @@ import { dayWords } from '../summary/entries.js';
 import { momentWords } from '../summary/timing.js';
 import { html, omitted } from '../template.js';
 import { ask } from '../view.js';
-import { wholeRecords } from '../whole_record.js';
+import { showLetterOf, showRecords, wholeRecords } from '../whole_record.js';
 import { fullPlots } from './plots.js';
 
 /** @typedef {import('./contents.js').Contents} Contents */
@@ -47,7 +47,7 @@ export const opener = (title, open) => html`<button class="record" aria-haspopup
  * @param {string} title
  * @param {string[]} records
  */
-export const recordOpener = ({ file }, title, records) => opener(title, () => ask(title, wholeRecords(file, records)));
+export const recordOpener = ({ file }, title, records) => opener(title, () => showRecords(file, title, records));
 
 /** @type {(line: Line) => string[]} The notes, but not one that only repeats the hospital. */
 export const ownNotes = ({ notes, hospitals }) => notes.filter((/** @type {string} */ note) => !hospitals.some((/** @type {string} */ who) => note === words('chart.by', { who })));
@@ -60,6 +60,7 @@ export const dateOf = ({ date, moment, when }) => date || momentWords(moment) ||
  * @param {Line} line
  */
 export function openLine({ file }, line) {
+  if (line.blocks && showLetterOf(file, line)) return;
   const history = line.history?.();
   const records = [...new Set([...line.records, ...(history ?? []).flatMap((/** @type {Line} */ { points }) => points.map((/** @type {Line} */ { record }) => record))])];
   const facts = [line.value, line.flag, line.range && words('chart.usual', { range: line.range }), dateOf(line), ...line.hospitals];
@@ -70,16 +71,12 @@ export function openLine({ file }, line) {
 }
 
 /**
- * A button that opens the text of a letter or a narrative, or else its record.
+ * A button that opens the letter or the narrative of a line.
  * @param {Contents} contents
  * @param {string} label
  * @param {Line} line
  */
-export function textOpener(contents, label, line) {
-  if (!line.blocks.length) return recordOpener(contents, label, line.records);
-  const facts = [dateOf(line), ...line.hospitals, ...ownNotes(line)].join(' · ');
-  return opener(label, () => ask(line.title, html`<p class="soft">${facts}</p>`, html`<div class="letter">${drawBlocks(line.blocks)}${attachmentButtons(line.records[0], line.attachedTo ?? {})}</div>`));
-}
+export const textOpener = (contents, label, line) => opener(label, () => openLine(contents, line));
 
 /** @param {string} mark */
 export const markOf = (mark, isPlain = false) =>
@@ -120,14 +117,14 @@ export const sourceOf = (contents, { hospitals, isDenial }) => (contents.hasSeve
  * @param {string} section
  */
 function lineOf(contents, line, section) {
-  const { mark, value, text, passage, blocks, attachedTo, stressed, isDenial } = line;
+  const { mark, value, passage, blocks, attachedTo, stressed, isDenial } = line;
   const notes = ownNotes(line);
   const date = !isDenial && (passage !== undefined || !UNDATED.includes(section)) ? [dateOf(line)] : [];
   return html`<li class="entry" data-mark=${mark || omitted}>${markOf(mark, contents.isPlain)}${titleOf(contents, line)}${
     value ? html` <span class="amount">${unbroken(value)}</span>` : omitted}${
     notesOf(line, [...notes.filter((note) => stressed.includes(note)), ...notes.filter((note) => !stressed.includes(note)), ...date, ...sourceOf(contents, line)])}${
     passage ? drawBlocks(blocks) : omitted}${
-    text ? html`<details><summary>${words('records.read')}</summary>${drawBlocks(blocks)}</details>` : omitted}${attachedTo ? attachmentButtons(line.records[0], attachedTo) : omitted}</li>`;
+    attachedTo ? attachmentButtons(line.records[0], attachedTo) : omitted}</li>`;
 }
 
 /**

@@ -2,8 +2,7 @@
 import { locale, stated, words } from '../../words/words.js';
 import { timelineOf } from '../summary/events.js';
 import { html, omitted, svg } from '../template.js';
-import { ask } from '../view.js';
-import { wholeRecords } from '../whole_record.js';
+import { showRecords } from '../whole_record.js';
 import { recordOpener } from './lines.js';
 import { olderOf } from './sections.js';
 
@@ -46,7 +45,7 @@ function lanesOf({ file }, { lanes, ticks }) {
     new Date(at).toLocaleDateString(locale(), { timeZone: 'UTC', year: 'numeric', month: isYear ? undefined : 'short' });
   const kinds = /** @type {Kind[]} */ (Object.keys(ROWS));
   return html`<div class="lanes">${lanes.map(({ hospital, marks }) => html`<h3>${hospital}</h3><svg class="hospital" aria-hidden="true">${grid()}${
-    marks.map(({ event, from, to }) => svg`<g @click=${() => ask(event.title, wholeRecords(file, [event.record]))}><title>${event.title}, ${datesOf(event)}</title>${
+    marks.map(({ event, from, to }) => svg`<g @click=${() => showRecords(file, event.title, [event.record])}><title>${event.title}, ${datesOf(event)}</title>${
       shapeOf(event.kind, from, to)}</g>`)}</svg>`)}
     <svg class="dates" aria-hidden="true">${ticks.map(({ place, at, isYear }) => svg`<text x="${place}%" y="14">${label(at, isYear)}</text>`)}</svg></div>
     <ul class="legend" aria-hidden="true">${kinds.map((kind) => html`<li><svg>${shapeOf(kind, kind === 'stay' ? 35 : 50, 65, 8)}</svg>${words(`timeline.kind.${kind}`)}</li>`)}</ul>`;

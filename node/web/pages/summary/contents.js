@@ -30,7 +30,7 @@ const DEPTH_MAX = 4;
 const FACTS = /^(AllergyIntolerance|Condition|Flag|Immunization|Medication\w+|Observation|Procedure)$/;
 
 /** @param {{base64: string, type: string}} attachment */
-function attachedResource({ base64, type }) {
+export function attachedResource({ base64, type }) {
   if (!/xml|json|cda|octet-stream/i.test(type)) return null;
   try {
     return resourceShown(fromBase64(base64));

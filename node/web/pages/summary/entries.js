@@ -188,7 +188,7 @@ export function finder(entries) {
   };
 }
 
-function personName(resource) {
+export function personName(resource) {
   const name = list(resource?.name).find((each) => each?.use === 'official') ?? list(resource?.name)[0];
   return string(name) || string(name?.text)
     || [...list(name?.prefix), ...list(name?.given), name?.family].map(string).filter(Boolean).join(' ');
