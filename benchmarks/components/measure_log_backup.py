@@ -14,7 +14,7 @@ from tempfile import TemporaryDirectory
 from time import process_time
 
 from benchmarks.components.measure_backup import IDENTITY, TURNS, back_up, fill
-from node.hospital.access_log.databases import MONTH_SCHEMA
+from node.hospital.access_log.schemas import MONTH_SCHEMA
 from node.hospital.backup.backups import restore_home
 from node.hospital.backup.sets import BackupFolder
 from node.hospital.backup.snapshots import open_checked_copy

@@ -15,7 +15,7 @@ import httpx
 import pytest
 
 from caretrace.client.http import Json
-from node.hospital.access_log.databases import MONTH_SCHEMA
+from node.hospital.access_log.schemas import MONTH_SCHEMA
 from tests.support.ehr_events import MRN, dicom_message
 from tests.support.libp2p_members import free_port
 from tests.support.patience import PATIENCE_S, pause

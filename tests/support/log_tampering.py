@@ -6,7 +6,7 @@ from contextlib import closing
 from pathlib import Path
 
 from caretrace.keys.encryption import open_at_rest
-from node.hospital.access_log import databases
+from node.hospital.access_log import plain_texts
 from node.hospital.access_log.cipher import LogCipher
 
 
@@ -20,14 +20,14 @@ def forge(folder: Path, secrets: Sequence[bytes], statement: str, pattern: str =
             if path.name == "people.db":
                 file.execute(statement)
                 continue
-            databases._convert_texts(file, databases._TEXTS_OF_MONTH, cipher.decrypt_text)
-            databases._set_details(file, [(*cipher.decrypt_details(*row[:4]), *row[4:]) for row in _lines(file)])
+            plain_texts._convert_texts(file, plain_texts._TEXTS_OF_MONTH, cipher.decrypt_text)
+            plain_texts._set_details(file, [(*cipher.decrypt_details(*row[:4]), *row[4:]) for row in _lines(file)])
             file.execute(statement)
-            databases._convert_texts(file, databases._TEXTS_OF_MONTH, cipher.encrypt_text)
-            databases._set_details(
+            plain_texts._convert_texts(file, plain_texts._TEXTS_OF_MONTH, cipher.encrypt_text)
+            plain_texts._set_details(
                 file, [("", cipher.encrypt_details(*row[:4]), "", "", *row[4:]) for row in _lines(file)]
             )
 
 
 def _lines(file: sqlite3.Connection) -> list[tuple]:
-    return file.execute(databases._NEXT_LINES, (0, 0, 0, -1)).fetchall()
+    return file.execute(plain_texts._NEXT_LINES, (0, 0, 0, -1)).fetchall()

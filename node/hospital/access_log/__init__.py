@@ -9,7 +9,9 @@ access event.
 | ``formats`` | reads the files that a hospital's systems export: events, and the privacy officer's tables |
 | ``audit_events`` | reads one FHIR AuditEvent or ATNA message |
 | ``ingest`` | turns events into entries |
-| ``databases`` | opens the SQLite files, and migrates those of release 0.5.0 |
+| ``schemas`` | defines and explains the tables of the SQLite files |
+| ``databases`` | opens these files |
+| ``plain_texts`` | encrypts the files of release 0.5.0, and decrypts them for a rollback |
 | ``cipher`` | encrypts their texts |
 | ``patients`` | keeps the patients' ids and secrets in the custody store |
 | ``store`` | keeps the entries and the officer's tables in SQLite |

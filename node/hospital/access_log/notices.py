@@ -33,7 +33,7 @@ class PatientNoticeLogger:
 
     def __init__(self, context: MemberContext, access_log: AccessLog, staff: StaffListService) -> None:
         self._context = context
-        self._own_log = access_log
+        self._access_log = access_log
         self._staff = staff
 
     def log_discovery(self, patient: bytes, member: str, clinician: bytes | None) -> None:
@@ -71,7 +71,7 @@ class PatientNoticeLogger:
         now_ms = self._context.wall_ms()
         entry = _line(now_ms, encode_did(researcher), name, "export", STUDY_RECORDS, STUDY_PURPOSE)
         accesses = [Access(encode_did(each), entry, person.role) for each in patients]
-        self._own_log.ingest(accesses, now_ms, is_delivery=False)
+        self._access_log.ingest(accesses, now_ms, is_delivery=False)
 
     def log_misfiled_reads(self, patient: bytes, versions: Sequence[bytes]) -> None:
         """Tell a patient of each read of a record of theirs in another patient's chart. A repetition adds nothing."""
@@ -95,7 +95,7 @@ class PatientNoticeLogger:
 
     def _add(self, patient: bytes, entries: Sequence[tuple[Line, str]]) -> None:
         accesses = [Access(encode_did(patient), entry, role) for entry, role in entries]
-        self._own_log.ingest(accesses, self._context.wall_ms(), is_delivery=False)
+        self._access_log.ingest(accesses, self._context.wall_ms(), is_delivery=False)
 
 
 def _line(time_ms: int, who: str, name: str, act: str, what: str, purpose: str) -> Line:

@@ -10,7 +10,8 @@ from typing import NamedTuple
 import msgspec
 from nacl.utils import random
 
-from node.hospital.access_log.databases import LogDatabases, normalise_patient_id
+from node.hospital.access_log.databases import LogDatabases
+from node.hospital.access_log.schemas import normalise_patient_id
 from node.hospital.vault.store import ROWS_AT_ONCE, CustodyStore
 from node.hospital.vault.table_rules import Keep, Key, With
 from node.hospital.vault.tables import PlainTable

@@ -13,8 +13,8 @@ import pytest
 
 from caretrace.client.errors import CareTraceError
 from cli.passphrases import CliPassphraseSource
-from node.hospital.access_log.databases import MONTH_SCHEMA
 from node.hospital.access_log.restore_time import read_restore_time
+from node.hospital.access_log.schemas import MONTH_SCHEMA
 from node.hospital.vault.folder import PrivateFolder
 from node.hospital.vault.vault import Vault
 from tests.support.fixtures.homes_and_founding_fixtures import founded

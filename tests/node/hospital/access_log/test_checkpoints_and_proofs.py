@@ -180,7 +180,7 @@ async def test_a_restore_counts_as_a_loss_until_the_entries_of_its_time_expire(l
 async def test_lines_of_several_months_and_pages_are_proved_and_name_no_other_patient(
     logged: Logged, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(checkpoints, "SEALS_PER_PAGE", 2)
+    monkeypatch.setattr(checkpoints, "CHECKPOINTS_PER_PAGE", 2)
     for who in ("a", "b", "c"):
         logged.look(who)
         logged.look(who)

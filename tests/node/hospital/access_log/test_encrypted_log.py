@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from node.hospital.access_log import databases, patients
+from node.hospital.access_log import patients, plain_texts
 from node.hospital.access_log.anomaly_rules import AnomalyReviewScope
 from node.hospital.access_log.checkpoints import AccessLog
 from node.hospital.access_log.cipher import DAMAGED
@@ -69,7 +69,7 @@ async def test_a_plain_log_gives_the_same_answers_and_proofs_at_each_step_of_its
             before = answers(log)
         go_back(tmp_path)
     assert readable(tmp_path) == ["2026-12.db", "2027-01.db", "people.db"]
-    monkeypatch.setattr(databases, "LINES_AT_ONCE", 2)
+    monkeypatch.setattr(plain_texts, "LINES_AT_ONCE", 2)
     monkeypatch.setattr(patients, "ROWS_AT_ONCE", 1)
 
     for name in ("people.db", "2026-12.db", "people.db", "2027-01.db"):
