@@ -26,7 +26,7 @@ from caretrace.operations.node import STATUS
 
 __all__ = ["Network", "running_network"]
 
-_LOOK_S = 0.01
+_POLL_S = 0.01
 
 
 @dataclass(frozen=True)
@@ -113,7 +113,7 @@ class _CaughtUpSessions(SessionFactory):
             while (height := self._height(session.node_folder)) is not None and height < newest:
                 if time.monotonic() > until_s:
                     raise CareTraceError("testnet.failed", f"{session.node.name} is at block {height} of {newest}")
-                time.sleep(_LOOK_S)
+                time.sleep(_POLL_S)
             yield session
 
     def _height(self, home: Path) -> int | None:

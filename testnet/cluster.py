@@ -475,7 +475,7 @@ GATEWAYS = 2
 _PHYSICIAN = "ito"
 SERVICE_CLIENT = "laboratory"
 _GATEWAY_START_S = 60.0
-_LOOK_S = 0.1
+_POLL_S = 0.1
 _ASK_S = 10.0
 _ASSERTION_S = 200
 _JWT_BEARER = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"
@@ -559,7 +559,7 @@ def _await_answers(cluster: Cluster, addresses: dict[str, str]) -> None:
             if pid_holding_lock(_pid_file(cluster, name)) is None or time.monotonic() > deadline:
                 lines = _log_file(cluster, name).read_text(errors="replace").strip().splitlines()
                 raise ClusterError(f"the gateway of {name} does not start: {lines[-1] if lines else 'no output'}")
-            time.sleep(_LOOK_S)
+            time.sleep(_POLL_S)
 
 
 def _gateway_commands(cluster: Cluster) -> dict[str, list[str]]:

@@ -30,7 +30,7 @@ _LOG_NAME = "relay.log"
 _MESSAGE_BYTES_MAX = 1 << 20
 _ASK_S = 30.0
 _START_S = 60.0
-_LOOK_S = 0.05
+_POLL_S = 0.05
 
 
 class LinkImpairment(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -121,7 +121,7 @@ def start_relay(cluster: Cluster) -> "subprocess.Popen[bytes] | None":
             process.wait()
             words = log_file.read_text(errors="replace").strip().splitlines() or ["(it printed nothing)"]
             raise ClusterError(f"the relay does not start: {words[-1]}")
-        time.sleep(_LOOK_S)
+        time.sleep(_POLL_S)
     return process
 
 
@@ -130,7 +130,7 @@ def stop_relay(cluster: Cluster) -> None:
     if cluster.is_relayed and send_relay_command(cluster.folder, RelayCommand(stop=True)) is not None:
         deadline = time.monotonic() + _START_S
         while relay_socket(cluster.folder).exists() and time.monotonic() < deadline:
-            time.sleep(_LOOK_S)
+            time.sleep(_POLL_S)
 
 
 @contextmanager

@@ -10,7 +10,7 @@ from testnet.cluster import READY_TIMEOUT_S, Cluster, ClusterError
 
 TOUR_PORTS = 5
 """One for the page, and one for each door."""
-_LOOK_S = 0.02
+_POLL_S = 0.02
 
 
 def tour_folder(cluster: Cluster) -> Path:
@@ -55,7 +55,7 @@ def await_tour(cluster: Cluster) -> str:
         if pid_holding_lock(_pid_file(cluster)) is None or time.monotonic() > deadline:
             lines = _log_file(cluster).read_text(errors="replace").strip().splitlines()
             raise ClusterError(f"the nodes run, but the tour does not start: {lines[-1] if lines else 'no answer'}")
-        time.sleep(_LOOK_S)
+        time.sleep(_POLL_S)
     return address
 
 

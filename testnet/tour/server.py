@@ -46,7 +46,7 @@ _POLICY = (
 _SIGNED_HEADERS = ("Signature", "Signature-Input", "Content-Digest", PROTOCOL_HEADER)
 _DOOR_SCRIPTS = ("spotlight", "sample_packs")
 _TIMEOUT_S = 30.0
-_LOOK_S = 1.0
+_POLL_S = 1.0
 
 
 class _TourRelay(LocalWebProxy):
@@ -235,7 +235,7 @@ def main(folder: Path, first_port: int) -> None:
     write_private(address_file(cluster), f"{servers[0].origin}/#{tour.state.code}".encode(), replace=True)
     with suppress(KeyboardInterrupt):
         while address_file(cluster).exists():
-            time.sleep(_LOOK_S)
+            time.sleep(_POLL_S)
     signal.signal(signal.SIGTERM, lambda *_: None)
     with tour.cast.uninterrupted:
         # This also ends the commands of the week. Nodes have process groups of their own.

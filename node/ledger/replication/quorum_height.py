@@ -35,7 +35,7 @@ from node.ledger.replication.wire import (
 
 GIVE_UP_S = 3.0
 # How often a waiting request looks for new connections, and for blocks that have not arrived by themselves.
-LOOK_AGAIN_S = 0.2
+POLL_S = 0.2
 # How long a validator may take to tell its height after a start.
 HEIGHT_TIMEOUT_S = 2.0
 # Any patient can cause these requests. They must leave streams for records and blocks.
@@ -76,7 +76,7 @@ class QuorumHeightCheck:
                     for validator in _connected_validators(self._chain, self._network) - asked:
                         asked.add(validator)
                         nursery.start_soon(self._ask, validator, responses)
-                    with trio.move_on_after(LOOK_AGAIN_S) as idle:
+                    with trio.move_on_after(POLL_S) as idle:
                         await self._changed.wait()
                     if idle.cancelled_caught:
                         self._fetch_claimed_blocks(responses)
@@ -127,7 +127,7 @@ async def wait_for_quorum_height(chain: Blockchain, network: PeerMessaging) -> N
                 nursery.start_soon(
                     _ask_height, validator, ASK_COMMITTED_HEIGHT, chain, network, HEIGHT_TIMEOUT_S, responses
                 )
-        await trio.sleep(LOOK_AGAIN_S)
+        await trio.sleep(POLL_S)
 
 
 def _connected_validators(chain: Blockchain, network: PeerMessaging) -> set[str]:

@@ -406,7 +406,7 @@ class PrivacyOfficerRoutes:
         list_id = self._reviews.record_activity(
             "unusual", OfficerQueryDetails(officer, scope=scope, listed=tally.unusual, gaps=tally.gaps)
         )
-        access_events = [self._look(access_event, judged.get(access_event.id)) for access_event in first]
+        access_events = [self._unusual_access(access_event, judged.get(access_event.id)) for access_event in first]
         return UnusualLooks(
             list_id=list_id,
             scope=_show_scope(scope),
@@ -489,7 +489,9 @@ class PrivacyOfficerRoutes:
             open=len(without_verdict),
             looks=[
                 CaseLook(
-                    **asdict(self._look(each, judged.get(each.id))), department=each.features.group, stays=_stays(each)
+                    **asdict(self._unusual_access(each, judged.get(each.id))),
+                    department=each.features.group,
+                    stays=_stays(each),
                 )
                 for each in access_events[:most]
             ],
@@ -512,7 +514,7 @@ class PrivacyOfficerRoutes:
             return AnomalyReviewScope(max(0, last.newest_ms - LATE_MS), is_pending=True)
         return AnomalyReviewScope(after_seal=last.scope.seal, is_pending=True)
 
-    def _look(self, access_event: AssessedAccess, digest: str | None) -> UnusualLook:
+    def _unusual_access(self, access_event: AssessedAccess, digest: str | None) -> UnusualLook:
         finding = self._reviews.finding(digest) if digest else None
         return UnusualLook(
             **asdict(_visit(access_event.daily_access, access_event.patient)),

@@ -72,14 +72,14 @@ def why_pending(services: NodeServices) -> str:
 
 def pending_problem(services: NodeServices, transaction: Transaction, status: int, code: str) -> ProblemError:
     """Return the error for a request that needs a transaction which is still pending."""
-    look = f"caretrace ledger tx {transaction.id.hex()[:16]}"
+    lookup = f"caretrace ledger tx {transaction.id.hex()[:16]}"
     if records := len(registered_records(transaction)):
         subject, pronoun = ("the record is", "it") if records == 1 else (f"{records} records are", "them")
         detail = f"{subject} stored at {transaction.body.payer}, which will register {pronoun} on the ledger by itself"
-        hint = f"do not add {pronoun} again. To see when that is done: {look}"
+        hint = f"do not add {pronoun} again. To see when that is done: {lookup}"
     else:
         detail = "the transaction is pending"
-        hint = f"{_whether_to_repeat(transaction)}. To see what has become of it: {look}"
+        hint = f"{_whether_to_repeat(transaction)}. To see what has become of it: {lookup}"
     detail = _with_cause(detail, services)
     return ProblemError(status, code, detail, hint=hint, transaction=transaction.id.hex(), facts={"pending": True})
 

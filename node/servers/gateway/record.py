@@ -212,7 +212,7 @@ def _identifier_in(query: Sequence[tuple[str, str]], status: int, field: str) ->
 
 UNCLEAR = "record.unclear"
 COMMIT_S = 30.0
-_LOOK_S = 5
+_COMMIT_WAIT_S = 5
 
 _HOW_TO_BE_PERMITTED = (
     "the patient is registered at another hospital: ask them for a consent with the action correct, for this hospital"
@@ -399,7 +399,7 @@ async def store_record(patients: PatientReferenceCache, request: FhirRequest) ->
         else:
             draft = await trio.to_thread.run_sync(drafted)
         await _check_id(request, draft)
-        return draft, await (_upload_as_new(request, draft) if is_new else _upload_one(request, draft, _LOOK_S))
+        return draft, await (_upload_as_new(request, draft) if is_new else _upload_one(request, draft, _COMMIT_WAIT_S))
 
     subject = resource.get(patient_element_of(request.kind))
     if len(request.body) <= INLINE_BYTES_MAX:
@@ -555,7 +555,7 @@ async def _await_commit(request: FhirRequest, made: UploadResult) -> None:
     outcome = {"status": made.status} if made.status else Json()
     while not outcome:
         try:
-            outcome = await request.get(f"/v1/transactions/{made.transaction}", Json, wait=_LOOK_S)
+            outcome = await request.get(f"/v1/transactions/{made.transaction}", Json, wait=_COMMIT_WAIT_S)
         except ProblemError as problem:
             if problem.code != "tx.not_committed" or trio.current_time() > deadline:
                 raise

@@ -24,7 +24,7 @@ from node.servers.gateway.requests import (
 )
 
 _EVENTS = "/fhir/AuditEvent"
-_LOOK_S = 2.0
+_WAIT_S = 2.0
 """How long to look for matching entries before an empty page is returned."""
 _COUNT_S = 8.0
 _TOKENS = {
@@ -71,7 +71,7 @@ async def _find_events(request: FhirRequest, patient: LocalPatient | None) -> Re
     if search.only_counts:
         return build_searchset(request.base, search, [], total=total, source=bundle)
     is_wanted = all_of_filters(filters)
-    deadline = trio.current_time() + _LOOK_S
+    deadline = trio.current_time() + _WAIT_S
     following = search.page
     while True:
         bundle = await _page(request, query, following, search.length)

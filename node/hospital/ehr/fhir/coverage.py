@@ -251,7 +251,7 @@ class SyncGapReporter:
     async def _gaps_of_unsynced(self, patient: bytes, *, is_own: bool = False) -> tuple[CoverageGap, ...]:
         return (
             (CoverageGap(cause, ()),)
-            if (cause := await self._synchroniser.why_unsynced(patient, is_own_look=is_own))
+            if (cause := await self._synchroniser.why_unsynced(patient, is_own_access=is_own))
             else ()
         )
 

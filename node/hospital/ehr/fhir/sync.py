@@ -180,7 +180,7 @@ class ChartSynchroniser:
             return (), NOT_PERMITTED
         return await in_thread(read, reads_only=True)
 
-    async def why_unsynced(self, patient: bytes, *, is_own_look: bool = False) -> str:
+    async def why_unsynced(self, patient: bytes, *, is_own_access: bool = False) -> str:
         """Return the cause of the gap in a chart that is not synchronised; empty if readers are told nothing.
 
         They are told only if the ledger shows that this hospital knows the patient.
@@ -194,7 +194,7 @@ class ChartSynchroniser:
         # A patient who has objected can read their chart after claiming it, and so can those they consent to.
         if (
             obstacle == OBJECTED
-            and not is_own_look
+            and not is_own_access
             and (is_unclaimed_patient(state, patient) or await self._registrar.is_closed(patient))
         ):
             return ""

@@ -42,7 +42,7 @@ log = logging.getLogger("caretrace.custody")
 
 LANDING_S = 600
 AGAIN_S = 30.0
-LOOK_EVERY_S = 24 * 3600.0
+RESCAN_S = 24 * 3600.0
 KEYS_PER_MINUTE = 100
 
 
@@ -64,7 +64,7 @@ class LabelKeyStore(Worker[bytes]):
 
     name = "label_keys"
     retry_s = AGAIN_S
-    rescan_s = LOOK_EVERY_S
+    rescan_s = RESCAN_S
     needs_current_ledger = True  # An older ledger lacks the labels that need a key.
     ends_node = True
 

@@ -51,7 +51,7 @@ from node.ledger.contracts.record_state import (
     members_with_valid_copy,
 )
 
-LOOK_EVERY_S = 3600.0
+RESCAN_S = 3600.0
 AGAIN_S = 30.0
 LIFETIME_S = 60
 
@@ -132,7 +132,7 @@ class RecordErasureWorker(SingleJobWorker):
     name = "erasures"
     retry_s = AGAIN_S
     # A law keeps a record only for a time.
-    rescan_s = LOOK_EVERY_S
+    rescan_s = RESCAN_S
     # A restored or new ledger may not have the newest requests and confirmations yet.
     needs_current_ledger = True
     ends_node = True
