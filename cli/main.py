@@ -103,8 +103,8 @@ class RootCommandGroup(CommandGroup):
     def main(self, args: Any = None, prog_name: str | None = None, *rest: Any, **extra: Any) -> Any:
         """Run a command and leave the process with its exit code."""
         arguments = list(sys.argv[1:] if args is None else args)
-        if not all(map(_is_text, arguments)):
-            _show_usage_error(click.UsageError("an argument is not text in UTF-8"), arguments)
+        if undecodable := [(place, each) for place, each in enumerate(arguments, 1) if not _is_text(each)]:
+            _show_usage_error(click.UsageError(_describe_undecodable(*undecodable[0])), arguments)
             sys.exit(Exit.USAGE)
         extra |= {"standalone_mode": False, "color": False if os.environ.get("NO_COLOR") else None}
         try:
@@ -153,6 +153,13 @@ def _is_text(argument: str) -> bool:
     except UnicodeEncodeError:
         return False
     return True
+
+
+def _describe_undecodable(place: int, argument: str) -> str:
+    """Name a file, but no other argument: it may be a secret."""
+    if os.path.lexists(argument):
+        return f"the name of the file {os.fsencode(argument).decode(errors='replace')!r} is not in UTF-8: rename it"
+    return f"argument {place} is not text in UTF-8"
 
 
 def _show_usage_error(error: click.UsageError, arguments: list[str]) -> None:

@@ -108,6 +108,15 @@ def test_numbers_and_bytes_that_mean_nothing_are_usage_errors(tmp_path: Path, ar
     assert "Traceback" not in done.stderr
 
 
+def test_a_file_whose_name_is_in_latin_1_is_named(tmp_path: Path) -> None:
+    path = bytes(tmp_path) + "/Überweisung.txt".encode("latin-1")
+    Path(os.fsdecode(path)).write_text("Dear colleague")
+
+    done = shell("record", "add", os.fsdecode(path), "--patient", "pia", "--json", folder=tmp_path)
+
+    assert "berweisung.txt' is not in UTF-8" in answer_of(done, exit_code=2)["error"]["message"]
+
+
 def test_a_passphrase_may_be_any_bytes(tmp_path: Path) -> None:
     given = {**os.environb, b"CARETRACE_PASSPHRASE": b"\xff\xfe", b"HOME": str(tmp_path).encode()}
     new = [*PROGRAM, "key", "new", "una", "--wallet", str(tmp_path / "w")]

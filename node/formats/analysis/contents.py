@@ -56,6 +56,7 @@ _OFFICE = frozenset({"word/document.xml", "content.xml"})
 _OF_OFFICE = re.compile(r"word/[^/]+\.xml|content\.xml|word/(?:media|embeddings)/.+|Pictures/.+")
 # An archive may be damaged, encrypted, or packed in a way that Python does not know.
 _DAMAGED = (BadZipFile, EOFError, NotImplementedError, OSError, RuntimeError, ValueError, zlib.error)
+_ENCRYPTED = 0x1
 
 Json = dict[str, Any]
 
@@ -153,9 +154,12 @@ class _Reader:
         self._bytes_left -= len(content)
         if around.level >= LEVELS_MAX:
             raise _LimitError(f"files are nested more than {LEVELS_MAX} levels deep")
-        if self._files_left < 0 or self._bytes_left < 0:
-            raise _LimitError(f"it holds more than {FILES_MAX} files, or {UNPACKED_BYTES_MAX >> 20} MiB")
+        self._require_room(0)
         self._waiting.append((content, around._replace(level=around.level + 1)))
+
+    def _require_room(self, more_bytes: int) -> None:
+        if self._files_left < 0 or self._bytes_left < more_bytes:
+            raise _LimitError(f"it holds more than {FILES_MAX} files, or {UNPACKED_BYTES_MAX >> 20} MiB")
 
     def _add_attachments(self, objects: list[tuple[str, Json]], place: _Place) -> None:
         for _, each in objects:
@@ -203,12 +207,15 @@ class _Reader:
 
     def _open_archive(self, content: bytes, place: _Place) -> None:
         with self._noting_damage():
-            for open_member in _members(content):
+            members = _members(content)
+            self._require_room(sum(each.stated_bytes for each in members))
+            for _, open_member in members:
                 unpacked = bytearray()
                 # What comes before the damage may show that a clinical document is cut.
                 with self._noting_damage(), open_member() as member:
                     while len(unpacked) <= self._bytes_left and (piece := member.read1(1 << 20)):
                         unpacked += piece
+                self._require_room(len(unpacked))  # Before the copy, which doubles the memory.
                 self._add(bytes(unpacked), place)
 
     @contextmanager
@@ -284,17 +291,28 @@ def _resources_in_json(text: str) -> Iterator[Json]:
             within += each.values() if isinstance(each, dict) else each
 
 
-def _members(content: bytes) -> list[Callable[[], BufferedIOBase]]:
-    """Return a function for each file of an archive that opens it."""
+class _Member(NamedTuple):
+    """A file of an archive. ``stated_bytes`` is 0 if its size is not known, or if it cannot be unpacked."""
+
+    stated_bytes: int
+    open: Callable[[], BufferedIOBase]
+
+
+def _members(content: bytes) -> list[_Member]:
     if content.startswith(GZIP):
-        return [lambda: GzipFile(fileobj=BytesIO(content))]
+        return [_Member(0, lambda: GzipFile(fileobj=BytesIO(content)))]
     archive = ZipFile(BytesIO(content))
 
     def open_member(member: ZipInfo) -> BufferedIOBase:
-        if member.compress_type not in (ZIP_STORED, ZIP_DEFLATED):
-            raise NotImplementedError  # Attack: Python unpacks the other methods without a limit.
+        if not _can_unpack(member):
+            raise NotImplementedError
         return cast("BufferedIOBase", archive.open(member))
 
     is_office = not _OFFICE.isdisjoint(archive.namelist())
     members = (each for each in archive.infolist() if not is_office or _OF_OFFICE.fullmatch(each.filename))
-    return [partial(open_member, each) for each in members]
+    return [_Member(each.file_size if _can_unpack(each) else 0, partial(open_member, each)) for each in members]
+
+
+def _can_unpack(member: ZipInfo) -> bool:
+    # Attack: Python unpacks the other methods without a limit.
+    return member.compress_type in (ZIP_STORED, ZIP_DEFLATED) and not member.flag_bits & _ENCRYPTED

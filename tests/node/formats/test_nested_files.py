@@ -163,6 +163,14 @@ def test_a_record_beyond_a_limit_is_shut(monkeypatch):
         assert is_shut(filed(content))
 
 
+def test_a_zip_whose_stated_sizes_exceed_the_limit_is_not_unpacked(monkeypatch):
+    archive = zipped(b"a" * 60_000, b"b" * 60_000)
+    monkeypatch.setattr(contents, "UNPACKED_BYTES_MAX", len(archive) + 100_000)
+    monkeypatch.setattr("zipfile.ZipFile.open", lambda *_: pytest.fail("a file was unpacked"))
+
+    assert is_shut(filed(archive))
+
+
 @pytest.mark.parametrize(
     "content",
     [as_json(letter(b"\xff\xd8\xff\0")), zipped(b"text")[:30], message("OBX|1|RP|X||file.pdf").encode()],
