@@ -36,6 +36,7 @@ from cli.home import format_home_option, running_pid, start_with_pid_file, stop_
 from cli.options import FOLDER
 from cli.running import start_in_background
 from node.settings.home import Home
+from testnet.port_holders import find_listeners
 
 # --- Nodes ------------------------------------------------------------------------------------------------------------
 
@@ -689,7 +690,7 @@ def choose_ports(count: int, base_port: int | None) -> list[int]:
     if base_port is not None:
         taken = [port for port in range(base_port, base_port + count) if not is_port_free(port)]
         if taken:
-            raise CareTraceError("port.taken", f"port {taken[0]} of {HOST} is in use", field="--base-port")
+            raise _ports_taken_error(taken)
         return list(range(base_port, base_port + count))
     starts = range(_BASE_PORT, 32000, count)
     for turn in range(len(starts)):
@@ -699,6 +700,14 @@ def choose_ports(count: int, base_port: int | None) -> list[int]:
         if all(map(is_port_free, ports)):
             return ports
     raise CareTraceError("port.taken", f"there are no {count} free ports in a row from {_BASE_PORT} on")
+
+
+def _ports_taken_error(taken: list[int]) -> CareTraceError:
+    hint = "choose another --base-port"
+    if listeners := find_listeners(taken):
+        named = ", ".join(f"{name} (pid {pid})" for pid, name in listeners.items())
+        hint += f", or end what listens on the network's ports: {named}. Nodes run on if their folder is deleted"
+    return CareTraceError("port.taken", f"port {taken[0]} of {HOST} is in use", field="--base-port", hint=hint)
 
 
 def is_port_free(port: int) -> bool:

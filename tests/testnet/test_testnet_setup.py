@@ -1,6 +1,8 @@
 """``caretrace testnet`` up to the start of its processes; what these do is tried in tests/cluster."""
 
 import json
+import os
+import re
 import socket
 from collections.abc import Iterator
 from pathlib import Path
@@ -74,13 +76,14 @@ def test_a_folder_with_something_else_in_it_is_left_alone(tmp_path: Path) -> Non
     assert [path.name for path in tmp_path.iterdir()] == ["thesis.txt"]
 
 
-def test_a_taken_base_port_is_named_before_anything_is_made(tmp_path: Path) -> None:
+def test_a_taken_base_port_and_its_process_are_named_before_anything_is_made(tmp_path: Path) -> None:
     port = base_port()
     with socket.create_server(("127.0.0.1", port + 3)):
         error = refused("up", "--dir", str(tmp_path / "net"), "--base-port", str(port))
 
     assert error["code"] == "port.taken"
     assert str(port + 3) in error["message"]
+    assert re.findall(r"\(pid (\d+)\)", error["hint"]) == [str(os.getpid())]
     assert not (tmp_path / "net").exists()
 
 
