@@ -52,6 +52,7 @@ from node.servers.api.authorization import caller_did
 from node.servers.api.chart_holds import ChartHoldRoutes
 from node.servers.api.client_versions import record_client_version
 from node.servers.api.consent import ConsentRequestRoutes, ConsentRoutes, SensitivityTagRoutes
+from node.servers.api.docs_page import DOCS_PATHS, docs_page
 from node.servers.api.ehr import EhrRoutes
 from node.servers.api.emergency import EmergencyRoutes
 from node.servers.api.epcis import EpcisRoutes
@@ -179,9 +180,9 @@ ROUTE_GROUPS = (
 """All routes except those of the node itself and of FHIR, with one line for each file."""
 DOCUMENTATION = [
     Route(f"GET {path}", reveals=DisclosureLevel.NETWORK, people=authorization.allow_any_person, view=OWN_DATA)
-    for path in ("/openapi.json", "/docs", "/docs/oauth2-redirect", "/redoc")
+    for path in ("/openapi.json", *DOCS_PATHS)
 ]
-"""The routes that FastAPI adds."""
+"""The routes that describe the others."""
 
 _GENESIS = {
     "type": "object",
@@ -279,8 +280,8 @@ def create_app(
 ) -> FastAPI:
     """Return a node's API for its operator. With ``people_url``, return the API for people, who use this address.
 
-    People may also use the addresses ``other_urls``. ``has_open_docs`` lets anybody see ``/docs``. That is only for
-    test networks: the page loads a script of another site into the origin where browsers keep people's keys.
+    People may also use the addresses ``other_urls``. ``has_open_docs`` lets anybody see ``/docs``, as test
+    networks do.
     """
     app, table = create_unguarded_app(services, people_url)
     if has_open_docs:
@@ -347,8 +348,12 @@ def create_unguarded_app(services: NodeServices, people_url: str) -> tuple[FastA
         version="1",
         summary="One hospital's node of a permissioned ledger.",
         description=INTRODUCTION,
+        docs_url=None,
+        redoc_url=None,
         exception_handlers={**error_handlers(services), Exception: handle_internal_error},
     )
+    for path in DOCS_PATHS:
+        app.add_route(path, docs_page, include_in_schema=False)
     app.login = "signature" if people_url else ""
     node = NodeRoutes(services)
     health = _Health(services.runtime.why_not_ready, services.runtime.is_live)

@@ -18,7 +18,7 @@ from node.ledger.views.disclosure import StateWithDisclosurePermits
 from node.servers.api.authorization import enforce_view_policy, not_a_party_error, viewer_in_header
 from node.servers.api.daily_access_events import ResponseLogger
 from node.servers.api.middleware import Authenticator, read_whole_body
-from node.servers.api.responses import ProblemError, parse_did_param
+from node.servers.api.responses import FHIR_PATH, ProblemError, parse_did_param
 from node.servers.api.routes import OFFICE_HEADER, Route, RouteTable
 from node.servers.api.rule_context import AuthorizationContext, Caller
 from node.servers.api.security_log import SecurityLog
@@ -53,6 +53,15 @@ class NodeAuthenticator(Authenticator):
             return
         parameters = {**request.query_params, **request.path_params}
         await self._staff_access_logger.log_access(request.scope["office"], route, parameters, response_body)
+
+    @override
+    def explain_unknown(self, path: str) -> str | None:
+        if not f"{path}/".startswith(f"{FHIR_PATH}/"):
+            return None
+        return (
+            "the node itself has only AuditEvent and Consent. Patients and their records are at the hospital's FHIR "
+            "gateway, which a new test network gets with caretrace testnet up --gateway: see docs/guide/integrator.md"
+        )
 
     def _require_in_service(self, request: Request) -> None:
         require_in_service(self._services.why_out_of_service(), request.scope["path"])

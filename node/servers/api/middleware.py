@@ -51,6 +51,10 @@ class Authenticator(ABC):
         leaves that in ``scope["body"]``.
         """
 
+    def explain_unknown(self, path: str) -> str | None:  # noqa: ARG002
+        """Return where else to ask for a path that this listener does not have, if that is known."""
+        return None
+
     def logs_response(self, route: Route, scope: Scope) -> bool:  # noqa: ARG002
         """Tell whether a response must wait for ``log_response``. A gateway leaves that to its node."""
         return False
@@ -125,7 +129,7 @@ class AccessControlMiddleware:
         if methods := table.methods(path):
             raise HTTPException(405, headers={"Allow": ", ".join(methods)})
         if not table.methods(path.rstrip("/")):
-            raise HTTPException(404)
+            raise HTTPException(404, self._authenticator.explain_unknown(path))
         return RedirectResponse(str(URL(scope={**scope, "path": path.rstrip("/")})))
 
     def _log(self, scope: Scope, status: int) -> None:

@@ -70,7 +70,7 @@ async def test_nothing_beside_the_pages_is_served(chain: LiveChain, north: Membe
     assert {answer.status_code for answer in found} == {401}
 
 
-async def test_the_page_with_another_sites_script_is_closed_unless_the_docs_are_opened(
+async def test_the_page_of_the_routes_loads_nothing_and_is_closed_unless_the_docs_are_opened(
     chain: LiveChain, north: MemberNode, tmp_path: Path
 ) -> None:
     closed = await answers(chain, north, tmp_path, "/docs", "/redoc")
@@ -80,6 +80,18 @@ async def test_the_page_with_another_sites_script_is_closed_unless_the_docs_are_
 
     assert [each.status_code for each in closed] == [401, 401]
     assert [each.status_code for each in opened] == [200, 401]
+    assert "<code>GET /v1/status</code>" in opened[0].text
+    assert re.findall(r'(?:href|src)="([^"]*)', opened[0].text) == ["/openapi.json"]
+
+
+async def test_the_node_names_the_gateway_for_a_fhir_resource_that_it_lacks(
+    chain: LiveChain, north: MemberNode, tmp_path: Path
+) -> None:
+    app = create_app(services_of(north, chain))
+    async with served(app, tmp_path / "node.sock"), asking(tmp_path / "node.sock") as client:
+        answers = [await client.get(path) for path in ("/fhir", "/fhir/Patient/7", "/v1/nothing")]
+
+    assert [(each.status_code, "--gateway" in each.text) for each in answers] == [(404, True)] * 2 + [(404, False)]
 
 
 async def test_a_browser_that_has_a_file_is_not_sent_it_again(
