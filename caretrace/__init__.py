@@ -2,6 +2,9 @@
 
 ``Client`` is the place to begin, and docs/library.md the guide. The names here are loaded when they are first used,
 because nodes and commands import this package too.
+
+``api`` defines it. ``testing`` and ``pytest_plugin`` start a network for the tests of other programs. ``hosts`` and
+``unix_sockets`` serve nodes and clients alike, and ``old_paths`` keeps the imports of earlier releases working.
 """
 
 from importlib import import_module

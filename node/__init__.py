@@ -7,4 +7,7 @@
 * ``formats`` parses and analyses clinical files.
 * ``settings`` reads what the operator has configured.
 * ``conditions`` lists all that can be wrong with a node.
+
+Several of them use ``http_client``, ``proxy`` and ``tcp_options`` for connections, ``metrics`` for counting, and
+``summary_definition``, which says what a patient summary contains. ``keys`` keeps an old import path working.
 """

@@ -6,4 +6,6 @@ inject faults. ``people`` and ``openid_provider`` provide test users and their l
 are the benchmarks, with ``aging``, ``machine``, ``population`` and ``plain_server``.
 ``demo`` and ``tour`` show the five uses, with the shared ``actors``, ``medicine`` and ``studies``.
 ``pilot`` is the reference pilot, ``histories`` invents its patients, and ``pilot_bench`` puts load on it.
+They share ``demo_runner``, which runs commands as steps, ``demo_transfer``, ``votes``, ``offline_blocks``,
+``fhir_client``, and ``chart_page``, which sends the staff page's requests without a browser.
 """

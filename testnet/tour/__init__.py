@@ -9,4 +9,6 @@ It is a process of its own beside the nodes. A hospital's node has none of it.
 ``steps``     what the buttons do
 ``week``      what the people do when the page is first opened, with ``chart`` and ``ward_log`` for their data
 ``web``       the page
+
+``request`` has the patient's request to her hospital, and the officer's answer.
 """

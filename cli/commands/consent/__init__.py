@@ -2,4 +2,6 @@
 
 ``consent`` has the command group, ``research`` the research rule, and ``follow`` resumes consents after a practitioner
 has changed hospital.
+``recipients`` reports on all consents to one person, and ``study_warnings`` on research choices that override each
+other.
 """

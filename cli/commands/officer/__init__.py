@@ -1,4 +1,5 @@
 """``caretrace officer``: the privacy officer's tools.
 
 ``officer`` has the command group. ``table_import`` imports the tables of staff, patients and encounters.
+``duplicates`` lists staff who may appear twice.
 """

@@ -3,4 +3,5 @@
 ``product`` has the command group. ``queries`` verifies and lists goods, ``operations`` changes them on the ledger,
 ``epcis`` exchanges events, and ``catalog`` imports product names. ``packs`` has the options that select goods,
 and ``patients`` names who got them.
+``recalls`` recalls lots, and ``implant_entries`` lists and corrects a patient's implants.
 """

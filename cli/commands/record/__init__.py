@@ -4,4 +4,5 @@
 ``bundle_reader`` parses. ``get`` reads one record, and ``export`` many; ``selection`` finds them by their patient.
 ``review`` finds misclassified records, and ``erasure`` erases or retains them. ``options`` has shared options, and
 ``study_view`` the de-identified reads of studies.
+``conversion`` waits for the conversion of imported files, and ``dicom_folder`` packs a DICOM study.
 """

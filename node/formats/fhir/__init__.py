@@ -3,4 +3,8 @@
 ``elements`` reads and validates the types of R4; ``scripts/generators`` writes its tables. ``file_formats`` reads a
 file as a resource, and ``xml_resources`` converts FHIR XML. ``patient_matching`` finds whom a resource is about.
 ``consent``, ``audit_event`` and ``search`` present the ledger as FHIR.
+
+``privacy_choices`` reads a patient's choices from a hospital's ``consent_forms``. ``r4_conversion`` rewrites other
+versions of FHIR, and ``relevance`` ranks resources for a chart. ``mrn``, ``sections``, ``document_headers`` and
+``extensions`` are shared with the other formats.
 """

@@ -1,1 +1,6 @@
-"""HL7 v2: ``parser`` reads messages, ``events`` finds what they report, and ``ack`` writes acknowledgements."""
+"""Reads and acknowledges HL7 v2 messages.
+
+``segments`` splits a file or frame, ``parser`` reads a message, and ``digest`` recognises a repeated one. ``events``
+finds what it reports, with ``visit_events`` and ``contacts``. ``content`` tells quickly what it may contain. ``ack``
+writes the acknowledgement.
+"""

@@ -4,4 +4,7 @@
 ``cancellations`` finds what came with a cancelled visit or report, and ``ranges`` the unflagged results to mark.
 ``medicine_states`` decides which medicines are current. ``medicines`` and ``conflicts`` compare the senders,
 and ``narrative`` writes the text. ``node/web/pages/summary`` has the same rules for the pages.
+
+``orders``, ``single_doses`` and ``substances`` add remarks to medicines. ``stays`` finds the stay of an entry, and
+``outdated`` the entries that others have overtaken.
 """

@@ -15,4 +15,6 @@
 | ``priorities`` | lets those of readers go before feeds, and feeds before backfills |
 | ``batching`` | combines concurrent requests |
 | ``shared_lookups`` | lets the searches of one chart share their lookups |
+| ``hooks`` | lets a component call one that is built after it |
+| ``reopenings`` | tells workers of each reopening of the ledger |
 """

@@ -27,4 +27,5 @@
 | ``staff`` | keeps and exchanges the lists of practitioners' names |
 | ``staff_links``, ``staff_duplicates`` | link the DIDs of one practitioner, and find those that may need it |
 | ``login_accounts`` | stores the accounts of logins, and recognises a person's new one |
+| ``mrn_states`` | has the tables of the master patient index |
 """

@@ -21,4 +21,5 @@
 | ``line_files`` | reads and rewrites append-only text files |
 | ``tombstones`` | stores the encrypted marks that a member has erased a patient |
 | ``errors`` | what all of them raise |
+| ``lru_cache`` | keeps the newest values in memory |
 """

@@ -3,6 +3,7 @@
 ``peers`` is the interface. From the top down: ``host`` has all peers and the gossip that reaches them, and ``link`` is
 one peer, with its ``channels`` and ``requests``. Its connection comes from the ``dialler`` or from a ``relay``, and
 ``watchdog`` pings it. ``transport`` encrypts a connection of ``tcp``, and ``yamux`` divides it into streams.
+``frames`` cuts a stream into messages. ``secp256k1`` stands in for a library that libp2p imports.
 """
 
 from node.ledger.network.secp256k1 import replace_coincurve

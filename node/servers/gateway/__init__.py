@@ -11,4 +11,7 @@
 
 ``requests`` has what these modules share, ``token_socket`` is the client for the node, and ``reports`` sends it
 heartbeats. ``staff_pages`` serves the web pages to staff who log in.
+
+``patient_identity`` has ``$ihe-pix`` and ``$match``. ``access_limits`` finds the categories that a search asks for,
+``withdrawals`` tells polling clients of withdrawn resources, and ``known_until`` passes on that the node may be behind.
 """

@@ -21,4 +21,5 @@
 | ``bulk`` | fetches a Bulk Data export, and indexes it by patient. ``exports`` ingests it |
 | ``inventories`` | records what an export is missing, and reports it to readers |
 | ``unassigned`` | withholds what came during a wrong merge, until the desk has assigned it |
+| ``type_checks`` | tells the operator which parts of the summary the EHR does not give |
 """

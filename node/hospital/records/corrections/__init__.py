@@ -1,1 +1,5 @@
-"""Mends stored records that were mixed up, entered in error, or stored without a label that they get today."""
+"""Mends stored records.
+
+``misfiled`` corrects those that were mixed up, and ``withdrawal`` withdraws those entered in error. ``stored_letters``
+gives older letters the labels that they get today.
+"""

@@ -3,4 +3,8 @@
 ``service`` takes a ``request``, and ``planner`` decides what happens to each content. It finds similar records
 (``chart_view``, ``fact_store``), and asks ``classification`` for categories, dates and labels. ``executor`` has
 ``uploads`` encrypt the content, and ``registrations`` keeps it until the ledger has decided.
+
+The planner also asks whether a content is about this patient (``patient_check``), states an excluded fact again
+(``excluded_facts``), or replaces a lost record or a document (``lost_records``, ``replaced_documents``). ``medicines``
+names a prescription's medicine, and ``new_ids`` prepares records that must be registered again.
 """

@@ -2,4 +2,5 @@
 
 ``service`` provides tags and exchanges keys, using ``keys``, ``tags``, ``usage`` and ``rules``. ``sensitive`` finds the
 records that an exclusion of a topic would cover.
+``patient_transfers`` fetches the keys of patients who have moved to this hospital.
 """

@@ -6,4 +6,8 @@
 * Reads: the reader's ``fetcher`` sends ``read_messages`` to the custodian's ``key_release``.
   That asks ``permit_checks``, reads through ``record_opener``, and has ``servings`` record the read.
 * Copies: ``copies`` replicates a record to another member. ``copy_consents`` finds those that are no longer permitted.
+* Many records at once: ``disclosures`` checks and signs a reader's list, and ``release_classes`` decides once for each
+  class of records. ``expected_permits`` lets a custodian serve a read early.
+* ``derived_release`` relates an original to its derived records, ``content_kinds`` finds a content's type and title,
+  and ``chart_hold_store`` stores the holds.
 """

@@ -1,1 +1,10 @@
-"""The steps that ``planner`` runs for one original. They share a ``workspace``, and block on the disk."""
+"""The steps that ``planner`` runs for one original. They share a ``workspace``, and block on the disk.
+
+* ``naming`` finds the stored facts that the original concerns, and ``topics`` the labels that cover them all.
+* ``statements`` enters what it says into each fact's history. ``lists``, ``orders``, ``addenda`` and ``reports`` do
+  that for lists, medication orders, addenda and partial reports.
+* ``visits`` and ``cancelled_orders`` pass a cancellation on. ``replacements`` and ``superseded`` handle replaced
+  documents.
+* ``consequences`` plans what follows from the statement that counts, and ``restating`` adds what other originals say.
+* ``deliveries`` builds the FHIR record. ``excerpts`` and ``fhir_allergies`` decide on excerpts and redacted copies.
+"""
