@@ -14,7 +14,7 @@ signature of the patient or a delegate, which lets the node ask other hospitals.
 * Verification replaces the entries that the node has listed by those of the proofs. So the report also shows an entry
   that the list left out. A listed entry that its checkpoint does not contain is an error.
 * The report says which logs it covers, and what was not checked. Otherwise an empty list would read as "nobody has
-  looked".
+  looked". A terminal gets only what applies to this report. Pipes and ``--verbose`` also get the standing limits.
 
 Example: A nurse at north opens Pia's chart in the EHR at 9:10. Once north's log has the entry, Pia sees it as not
 sealed yet. After the next checkpoint, ``--prove`` shows that it is unchanged. After the next closing checkpoint, north
@@ -40,12 +40,12 @@ from caretrace.keys.did import is_did
 from caretrace.operations.access_log import LOOKS, PROOF_OF_LOOK, REPEATED_OPENINGS, SEALED_LOOKS
 from caretrace.protocol.study import EXPORT_ACTION, name_export
 from cli.command import CommandResult
-from cli.layout import format_purpose, format_table, format_timestamp, short_id
+from cli.layout import format_purpose, format_table, format_timestamp, is_brief, short_id
 from cli.local_time import Zone, format_time_cell, format_zone_for_heading, hospital_zone, local_time, with_local_times
 from cli.lookup import format_actor, format_entry_actor, format_hospital_contacts
-from cli.summary import Summary, format_count
+from cli.summary import Summary, format_count, format_list
+from cli.trail_acts import GROUNDS
 from cli.trail_formats import (
-    GROUNDS,
     AnnotatedTrailEntry,
     BriefRow,
     as_csv,
@@ -530,7 +530,8 @@ def build_access_report_output(
     entries = [entry for row in report.rows for entry in row.entries]
     entries = [each | {"mistaken": each["mistaken"]["reason"]} if "mistaken" in each else each for each in entries]
     if output_format == "table":
-        text = format_access_report(session, report, is_unfolded=is_unfolded) + format_hospital_contacts(entries)
+        text = format_access_report(session, report, is_unfolded=is_unfolded)
+        text += "" if is_brief() else format_hospital_contacts(entries)
         return CommandResult(report.fields, text).with_summary(lambda: Summary(report.sentence, body=text, mark=None))
     note = "\n".join(_coverage(session, report))
     hospitals = report.hospital_names
@@ -567,7 +568,8 @@ def format_access_report(session: Session, report: PatientAccessReport, *, is_un
                 each for row in some for each in _cells(session, row, report.zone, hospitals, is_unfolded=is_unfolded)
             ]
             parts.append(f"{title}\n{format_table(_LIST_COLUMNS, cells, 'No access is listed.')}".lstrip("\n"))
-    return "\n\n".join([*parts, "\n".join(_coverage(session, report))])
+    coverage = _brief_coverage if is_brief() else _coverage
+    return "\n\n".join([*parts, "\n".join(coverage(session, report))])
 
 
 def accesses_beside_trail(session: Session, report: PatientAccessReport, trail: Sequence[Json]) -> Iterator[BriefRow]:
@@ -590,7 +592,7 @@ def format_report_coverage(session: Session, report: PatientAccessReport) -> str
     """Say which accesses are only counted, and what the report covers."""
     counts = Counter(row.folded for row in report.rows if row.folded for _ in row.entries)
     return "\n".join(
-        [*(_folded_line(folded, count) for folded, count in counts.items()), *_coverage(session, report, is_short=True)]
+        [*(_folded_line(folded, count) for folded, count in counts.items()), *_brief_coverage(session, report)]
     )
 
 
@@ -727,9 +729,53 @@ def _trail_coverage(session: Session, found: PatientAccessReport, *, is_short: b
         yield f"Possibly also: a study exported your records at {times} UTC, by an entry from before this period."
 
 
-def _coverage(session: Session, found: PatientAccessReport, *, is_short: bool = False) -> Iterator[str]:
+def _brief_coverage(session: Session, found: PatientAccessReport) -> Iterator[str]:
+    """Say what this list lacks, and which of its entries are not proved."""
+    yield from _trail_coverage(session, found, is_short=True)
+    logs = _relevant(found.logs)
+    entries = (each for row in found.rows for each in row.entries)
+    with_rows = {each["member"] for each in entries if each["origin"] != LEDGER and "same_as" not in each}
+    for each in logs:
+        hospital = each.hospital or each.member
+        whose = f" for {session.wallet.shown(each.patient or '')}" if len(found.patients) > 1 else ""
+        if each.state == "listed":
+            period = f"from {_format_minute(each.since)} to {_format_minute(each.until)} UTC"
+            yield f"Included: {hospital}'s own EHR{whose}, {period}."
+            yield from (f"  {format_log_source_coverage(source)}" for source in each.sources if source.missing_days)
+        elif each.state != "no-log":
+            yield f"Not included: {hospital}'s own EHR{whose}, because {_NOT_COVERED.get(each.state)}."
+        yield from _log_warnings(each)
+        if each.checked:
+            is_shown = each.state == "listed" or each.member in with_rows
+            yield from _brief_findings(hospital, each.checked, is_shown=is_shown)
+    without_log = dict.fromkeys(f"{each.hospital or each.member}'s" for each in logs if each.state == "no-log")
+    lacking = f"Not included: {format_list([*without_log])} own EHR. " if without_log else ""
+    yield f"{lacking}--verbose shows contacts and all limits."
+
+
+def _brief_findings(hospital: str, checked: _CheckpointComparison, *, is_shown: bool) -> Iterator[str]:
+    """Say how far a log is proved. ``is_shown``: the list has entries of it, or claims to cover the hospital's EHR."""
+    if is_shown:
+        doubtful = f"entries after {_format_minute(checked.closed)} UTC" if checked.closed else "the newest entries"
+        if checked.kept_from:
+            doubtful += f", and those before {_format_minute(checked.kept_from)} UTC,"
+        waiting = f" Not sealed yet: {format_count(checked.waiting, 'entry', 'entries')}." if checked.waiting else ""
+        yield f"Not proved: {doubtful} may be missing from {hospital}'s log.{waiting}"
+    for first, last in checked.lost_seals:
+        yield f"{hospital} no longer has its seals {first} to {last}. Any entries in them are missing here."
+
+
+def _log_warnings(log: _Log) -> Iterator[str]:
+    if log.state == "listed" and log.names != "name":
+        withheld = "names" if log.names == "role" else "names and roles"
+        yield f"  It withholds {withheld}. Its reason: {log.reason or 'none given'}"
+    if log.has_loss:
+        yield f"{log.hospital or log.member} may have lost a part of its node's log, so entries may be missing here."
+
+
+def _coverage(session: Session, found: PatientAccessReport) -> Iterator[str]:
     """Say which trails and logs the list covers, and what was checked of the logs."""
-    yield from _trail_coverage(session, found, is_short=is_short)
+    yield from _trail_coverage(session, found, is_short=False)
     for each in _relevant(found.logs):
         hospital = each.hospital or each.member
         whose = f" for {session.wallet.shown(each.patient or '')}" if len(found.patients) > 1 else ""
@@ -739,16 +785,9 @@ def _coverage(session: Session, found: PatientAccessReport, *, is_short: bool = 
             yield f"Covered: the own system of {hospital}{whose}{has_gaps}. Its log has lines {period}."
             yield from (f"  {format_log_source_coverage(source)}" for source in each.sources)
         else:
-            why = "it sends no log" if is_short and each.state == "no-log" else _NOT_COVERED.get(each.state)
-            yield f"Not covered: the own system of {hospital}{whose}, because {why}."
-        if each.state == "listed" and each.names != "name":
-            withheld = "names" if each.names == "role" else "names and roles"
-            yield f"  It withholds {withheld}. Its reason: {each.reason or 'none given'}"
-        if each.has_loss:
-            yield f"{hospital} may have lost a part of its node's log, so entries may be missing here."
+            yield f"Not covered: the own system of {hospital}{whose}, because {_NOT_COVERED.get(each.state)}."
+        yield from _log_warnings(each)
         if each.logs:
-            if is_short and each.state != "listed":
-                yield f"The entries without a TX that {hospital} reports are from its node's log."
             yield from (f"  {sentence}" for sentence in _list_findings(session, each.checked))
     yield "Only this hospital, your own, and those that have added records of yours are asked."
 

@@ -85,9 +85,13 @@ class CommandError(Exception):
         if self._is_brief and error.exit_code not in _MAY_BE_PENDING:
             message = with_short_ids(message)
             transaction = transaction and short_id(transaction)
+        headline = f"caretrace: {error.code}: {message}"
+        if self._is_brief and error.exit_code is Exit.REFUSED:
+            # A refusal is a result, and no fault of the program.
+            headline = f"{StatusMark.BAD.sign} {message} ({error.code})"
         more = {"at": error.field, "try": error.hint, "transaction": transaction}
         lines = [
-            f"caretrace: {error.code}: {message}",
+            headline,
             *(f"  {name}: {text}" for name, text in more.items() if text),
         ]
         # If this cannot be written, there is nowhere else to report it.

@@ -20,6 +20,7 @@ genetics; but genetics, ben".
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
+from datetime import datetime
 from typing import NamedTuple
 
 import msgspec
@@ -33,7 +34,7 @@ from caretrace.client.wallet import Wallet
 from caretrace.operations.consent import CONSENT, OneConsent
 from caretrace.protocol.codes import ACTIONS, CATEGORIES, PURPOSES, Effect, is_rule_mark, labels_meant
 from caretrace.protocol.ids import IdKind, kind_of_id
-from cli.layout import format_fields, short_id
+from cli.layout import format_fields, in_local_time, short_id
 from cli.lookup import grantees, practitioners_in, wallet_with_display_names
 from cli.summary import format_count, format_list, format_local_time
 
@@ -99,10 +100,8 @@ def fetch_consent_sentence(session: Session, consent: str) -> str:
 def format_consent_sentence(wallet: Wallet, consent: Consent) -> str:
     """Say what a consent or an exclusion does. It has all that the row has, except the id and the status."""
     is_grant = consent.kind == "consent"
-    root, clauses = _root_and_clauses(consent)
-    limits = [*_format_record_limits(root), *_format_clauses(wallet, root, clauses, is_grant=is_grant)]
-    limits += [f"{format_count(consent.uses, 'read')} each"] if consent.uses else []
-    limits += _other_limits(wallet, consent)
+    root, _ = _root_and_clauses(consent)
+    limits = _format_limits(wallet, consent)
     rule = _format_rule(wallet, consent, root)
     if (root.effect == "permit") is not is_grant:
         # Only its clauses have an effect, so the root alone would say the opposite.
@@ -110,6 +109,46 @@ def format_consent_sentence(wallet: Wallet, consent: Consent) -> str:
     elif _format_record_limits(root) or consent.withheld:
         rule = _format_rule(wallet, consent, root, "some of ")
     return f"{rule}. Limits: {'; '.join(limits)}." if limits else f"{rule}."
+
+
+def _format_limits(wallet: Wallet, consent: Consent) -> list[str]:
+    root, clauses = _root_and_clauses(consent)
+    limits = _format_record_limits(root)
+    limits += _format_clauses(wallet, root, clauses, is_grant=consent.kind == "consent")
+    limits += [f"{format_count(consent.uses, 'read')} each"] if consent.uses else []
+    return [*limits, *_other_limits(wallet, consent)]
+
+
+def format_rule_grantees(wallet: Wallet, consent: Consent) -> str:
+    """Name whom a consent or an exclusion is about."""
+    root, _ = _root_and_clauses(consent)
+    if consent.kind == "consent" and root.effect == "deny":
+        return "some people"  # Only its clauses permit anything.
+    return format_list([_format_grantee(wallet, each) for each in grantees(root)]) or "everybody"
+
+
+def format_rule_as_act(wallet: Wallet, consent: Consent, made: datetime) -> str:
+    """Say briefly what a patient has done by a consent or an exclusion. It names no hidden topic."""
+    root, clauses = _root_and_clauses(consent)
+    who = format_rule_grantees(wallet, consent)
+    is_limited = bool(clauses or _format_record_limits(root) or consent.withheld or consent.uses or consent.records_max)
+    if consent.kind == "consent":
+        verbs = format_list([_VERBS.get(each, each) for each in root.actions or ACTIONS])
+        kinds = format_categories(root.categories) if root.categories or verbs != "read" else ""
+        purposes = format_list([PURPOSES.get(each, each) for each in root.purposes])
+        words = [" ".join(filter(None, ("let", who, verbs, kinds, purposes and f"for {purposes}")))]
+        words += ["within limits"] if is_limited else []
+    else:
+        is_for_some_uses = root.purposes or {*(root.actions or ACTIONS)} != {*ACTIONS}
+        if is_for_some_uses or clauses:
+            words = [f"restricted access for {who}"]
+        else:
+            words = [f"hid some records from {who}" if is_limited or root.categories else f"blocked {who}"]
+    for word, time in (("from", root.period.start), ("until", root.period.end)):
+        if time:
+            day = in_local_time(datetime.fromisoformat(time))
+            words.append(f"{word} {day.day} {day:%b}" + f" {day.year}" * (day.year != in_local_time(made).year))
+    return ", ".join(words)
 
 
 def _format_rule(wallet: Wallet, consent: Consent, root: Provision, some: str = "") -> str:

@@ -36,7 +36,8 @@ from caretrace.keys.did import encode_did, is_did
 from caretrace.operations.consent import CONSENT, CONSENTS, OneConsent
 from caretrace.operations.ledger import TRANSACTION, OneTransaction
 from caretrace.operations.members import PIECE_OF_EVIDENCE, OneEvidence
-from caretrace.operations.operation import OfPatient
+from caretrace.operations.node import HOSPITALS
+from caretrace.operations.operation import NoQuestion, OfPatient
 from caretrace.protocol.codes import ROLES
 from caretrace.protocol.ids import IdKind
 from cli.command import CommandResult
@@ -96,6 +97,12 @@ def wallet_with_display_names(session: Session, people: Iterable[str]) -> Wallet
         if name:
             wallet.names_by_did[did] = name
     return wallet
+
+
+def fetch_hospital_names(session: Session) -> dict[str, str]:
+    """Return the name that each member gives to patients, for the members that have one."""
+    found, _ = call_operation(session, HOSPITALS, NoQuestion())
+    return {each.member: each.name for each in found.hospitals if each.name}
 
 
 def describe_chart(session: Session, patient: str, typed: str) -> str:

@@ -25,6 +25,12 @@ class StatusMark(Enum):
     WARNING = "!", "!", "yellow"
     BAD = "✗", "x", "red"
 
+    @property
+    def sign(self) -> str:
+        """The symbol without its colour, as the terminal can show it."""
+        sign, plain, _ = self.value
+        return sign if _is_unicode() else plain
+
 
 @dataclass(frozen=True)
 class Summary:
@@ -51,9 +57,9 @@ def format_with_mark(mark: StatusMark | None, sentence: str) -> str:
     words = printable(sentence)
     if mark is None:
         return "\n".join(wrap(words, width, break_long_words=False, break_on_hyphens=False))
-    sign, plain, colour = mark.value
+    _, _, colour = mark.value
     lines = wrap(words, width - len(_INDENT), break_long_words=False, break_on_hyphens=False)
-    return f"{click.style(sign if _is_unicode() else plain, fg=colour)} " + f"\n{_INDENT}".join(lines)
+    return f"{click.style(mark.sign, fg=colour)} " + f"\n{_INDENT}".join(lines)
 
 
 def _joined(details: Sequence[str]) -> list[str]:
@@ -92,6 +98,12 @@ def format_local_time(time: datetime | str) -> str:
     """Write a time in this machine's zone: ``3 Jan 2027, 12:17 CET``."""
     local = in_local_time(datetime.fromisoformat(time) if isinstance(time, str) else time)
     return f"{local.day} {local:%b %Y, %H:%M %Z}"
+
+
+def format_local_day(time: str) -> str:
+    """Write the day of a time in this machine's zone: ``3 Jan 2027``."""
+    local = in_local_time(datetime.fromisoformat(time))
+    return f"{local.day} {local:%b %Y}"
 
 
 def format_age(age_s: float) -> str:

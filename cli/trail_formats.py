@@ -4,16 +4,14 @@ JSON and CSV have all fields of each entry ("line"), also those of a newer node.
 ``columns``, such as ``OF_PATIENT``:
 
 * The *full* table, for a pipe, has one row for each entry.
-* The *brief* table, for a terminal, joins the same cells into four columns. An import would push all reads out of
-  sight, so its records share one row. These are records that one actor has added for one patient in a row, at most a
-  minute apart. Up to three with their own transactions keep their rows.
+* The *brief* table, for a terminal, has four columns, and one row for each act (``cli.trail_acts``).
 
 Texts in a trail come from other members, and privacy officers open it in spreadsheets. So a cell that begins like a
 formula gets an apostrophe in front. The format ``excel`` is UTF-16 with tabs, which Excel opens correctly in every
 country. There, texts that look like numbers get the apostrophe too.
 
-Example: An import adds 40 laboratory results in one transaction. CSV has 40 rows, and a terminal shows one: "add 40
-records: 40 laboratory".
+Example: An import adds 40 laboratory results in one transaction. CSV has 40 rows, and a terminal shows one: "added 40
+laboratory results".
 """
 
 import csv
@@ -22,21 +20,25 @@ import json
 import re
 import sys
 from codecs import BOM_UTF16_LE
-from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import replace
-from datetime import timedelta
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from datetime import datetime
 from typing import IO, Any, NamedTuple
 
 import click
 import msgspec
 
+from caretrace.answers.consent import Consent
 from caretrace.answers.trail import TrailLine
-from caretrace.client.errors import usage_error
+from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.http import Json, convert_response, response_field
+from caretrace.client.lookup import call_operation
 from caretrace.client.session import Session
 from caretrace.client.trail_lines import NEWER
 from caretrace.client.wallet import Wallet
+from caretrace.keys.did import encode_did
+from caretrace.operations.consent import CONSENTS
+from caretrace.operations.operation import OfPatient
 from caretrace.protocol.study import EXPORT_ACTION, name_export
 from cli.command import CommandResult, wants_json
 from cli.layout import (
@@ -49,11 +51,12 @@ from cli.layout import (
     short_id,
 )
 from cli.local_time import Zone, format_time_cell, format_zone_for_heading, hospital_zone, with_local_times
-from cli.lookup import format_entry_actor, format_hospital_contacts
+from cli.lookup import format_entry_actor, format_hospital_contacts, practitioners_in, wallet_with_display_names
 from cli.options import with_options
 from cli.proposal_text import format_vote
 from cli.summary import Summary
 from cli.times import SINCE, UP_TO
+from cli.trail_acts import GROUNDS, ActNames, describe_act, format_attempt, group_into_acts
 from node.formats.fhir.audit_event import audit_event_bundle
 
 
@@ -74,14 +77,19 @@ class BriefRow(NamedTuple):
 
 
 class TrailStyle(NamedTuple):
-    """What a table of a trail needs besides its entries: the wallet that names people, and the zone of its times."""
+    """What a table of a trail needs besides its entries.
+
+    Attributes:
+        wallet: names the people.
+        zone: that of the times.
+        rules: the consents and exclusions by id. A brief table shows only the id of one that is not here.
+    """
 
     wallet: Wallet
     zone: Zone
+    rules: Mapping[str, Consent] = {}
 
 
-_IMPORT_PAUSE_MAX = timedelta(minutes=1)
-_SINGLE_RECORDS_MAX = 3
 _EXPORTED = "export without name or numbers"
 _UNSTATED = dict.fromkeys(("patient", "record", "category", "custodian", "purpose", "consent")) | {
     "member": "",
@@ -112,7 +120,6 @@ FIELDS = (
 """The first columns of every CSV of a trail; other fields follow."""
 NAMED = ("actor_name", "actor_role", "hospital", "ask")
 """The fields for the person who acted, their hospital and its contact; older nodes omit them."""
-GROUNDS = {"treatment": " in a declared treatment", "legal-claim": " for a legal claim"}
 _OTHER_MEMBER = {
     "take-back": "taken back from",
     "release-labels": "key given to",
@@ -142,30 +149,6 @@ _COLUMNS: dict[str, Callable[[TrailStyle, AnnotatedTrailEntry], object]] = {
     ),
     "TX": lambda _, line: short_id(line.transaction),
 }
-_BRIEF = {
-    "WHAT": "[{}]",
-    "ACTION": "{}",
-    "OBJECT": "{}",
-    "CATEGORY": "{}",
-    "RECORD": "{}",
-    "ABOUT": "{}",
-    "PATIENT": "of {}",
-    "PURPOSE": "for {}",
-    "CONSENT": "({})",
-}
-_ACTION_WORDS = {
-    "answer": "answer a request for consent",
-    "ask": "ask for consent",
-    "emergency": "open emergency",
-    "exclude": "set exclusion",
-    "grant": "grant consent",
-    "receive": "confirm receipt",
-    "review": "review emergency",
-    "revoke": "revoke consent",
-    "serve": "serve record",
-    "set former dids": "change the links of",
-}
-"""For actions whose names do not say what they are about."""
 OF_PATIENT = ("TIME", "ACTOR", "MEMBER", "ACTION", "RECORD", "CATEGORY", "PURPOSE", "CONSENT", "OUTCOME", "TX")
 OF_PRACTITIONER = ("TIME", "ACTION", "PATIENT", "RECORD", "CATEGORY", "PURPOSE", "OUTCOME", "TX")
 OF_FINDINGS = ("WHAT", "TIME", "ACTOR", "MEMBER", "ACTION", "PATIENT", "ABOUT", "PURPOSE", "OUTCOME", "TX")
@@ -203,11 +186,39 @@ def build_trail_output(
     if output_format == "fhir":
         return CommandResult(fields, json.dumps(audit_event_bundle(lines, session.genesis, session.members())))
     entries = list(map(parse_trail_entry, lines))
-    style = TrailStyle(session.wallet, zone)
-    listed = CommandResult(fields, format_full_table(style, entries, columns, empty)).with_summary(
-        lambda: Summary(body=format_brief_table(style, entries, columns, empty, accesses))
-    )
-    return replace(listed, text=listed.text + format_hospital_contacts(lines))
+    full = format_full_table(TrailStyle(session.wallet, zone), entries, columns, empty)
+
+    def summary() -> Summary:
+        style = TrailStyle(session.wallet, zone)
+        if "CONSENT" in columns and is_brief():
+            # Not everybody who may see a trail may see the consents. The rows then have their ids.
+            with suppress(CareTraceError):
+                style = _with_rules(session, style, entries)
+        return Summary(body=format_brief_table(style, entries, columns, empty, accesses))
+
+    return CommandResult(fields, full + format_hospital_contacts(lines)).with_summary(summary)
+
+
+def _with_rules(session: Session, style: TrailStyle, entries: Sequence[AnnotatedTrailEntry]) -> TrailStyle:
+    """Fetch the consents and exclusions that a trail's entries have made or ended, and the names of their people."""
+    changes = [each for each in entries if each.action in ("grant", "revoke", "exclude", "end-exclusion")]
+    named = {each.consent for each in changes}
+    rules = {
+        rule.consent: rule
+        for patient in {each.patient for each in changes if each.patient and _asks_as_person(session, each.patient)}
+        for rule in call_operation(session, CONSENTS, OfPatient(patient))[0].consents
+        if rule.consent in named
+    }
+    people = (did for rule in rules.values() for did in practitioners_in(rule.provision))
+    return style._replace(wallet=wallet_with_display_names(session, people), rules=rules)
+
+
+def _asks_as_person(session: Session, patient: str) -> bool:
+    """The node logs an operator's look at consents, and reading a trail must not add to it."""
+    if session.caller:
+        return True
+    key = session.socket_asker.key_for(patient)
+    return key is not None and encode_did(key.did) == patient
 
 
 def format_full_table(
@@ -227,76 +238,58 @@ def format_brief_table(
     accesses: Sequence[BriefRow] = (),
 ) -> str:
     """Write entries, and ``accesses`` from other logs, in four columns that fit a terminal."""
-    joined = [*_brief_rows(style, entries, columns), *accesses]
+    joined = [*(_brief_row(style, act, columns) for act in group_into_acts(entries)), *accesses]
     if accesses:
         joined.sort(key=lambda row: row.time)
-    rows = [[format_time_cell(time, style.zone)[:16], *cells] for time, *cells in joined]
+    times = _brief_times([format_time_cell(row.time, style.zone) for row in joined], style.zone)
+    rows = [[time, *row[1:]] for time, row in zip(times, joined, strict=True)]
     return format_table([f"TIME ({format_zone_for_heading(style.zone)})", "WHO", "WHAT", "TX"], rows, empty)
 
 
-def _brief_rows(
-    style: TrailStyle, entries: Sequence[AnnotatedTrailEntry], columns: Sequence[str]
-) -> Iterator[BriefRow]:
-    """Yield a row for each entry, but only one for all records of an import."""
-
-    def row_of(entry: AnnotatedTrailEntry, **instead: object) -> BriefRow:
-        cells = {column: _COLUMNS[column](style, entry) for column in columns}
-        cells["OBJECT"] = _object_of(style.wallet, entry)
-        return _brief_row(entry, cells | instead)
-
-    runs = list[list[AnnotatedTrailEntry]]()
-    for entry in entries:
-        if not runs or not _is_same_import(runs[-1][-1], entry):
-            runs.append([])
-        runs[-1].append(entry)
-    for run in runs:
-        transactions = len({entry.transaction for entry in run})
-        if transactions == len(run) <= _SINGLE_RECORDS_MAX:
-            yield from map(row_of, run)
-            continue
-        categories = Counter(entry.category for entry in run).most_common()
-        counts = ", ".join(f"{count:,} {category}" for category, count in categories)
-        action = f"add {len(run):,} records" + f" in {transactions:,} transactions" * (transactions > 1)
-        yield row_of(run[0], ACTION=action, CATEGORY=None, RECORD=None, ABOUT=None, OUTCOME=counts)
+def _brief_times(cells: Sequence[str], zone: Zone) -> list[str]:
+    """Shorten a column of times to minutes. If all are of this year, leave it out."""
+    if not all(cell.startswith(f"{datetime.now(zone).year}-") for cell in cells):
+        return [cell[:16] for cell in cells]
+    return [f"{time.day} {time:%b %H:%M}" for time in map(datetime.fromisoformat, cells)]
 
 
-def _object_of(wallet: Wallet, entry: AnnotatedTrailEntry) -> str:
-    """Name whom a member has enrolled, revoked or linked, or the proposal that it has made or voted on."""
-    if entry.practitioner and entry.action in ("enrol-practitioner", "revoke-practitioner", "set-former-dids"):
-        return wallet.shown(entry.practitioner)
-    return short_id(entry.proposal)
+def _brief_row(style: TrailStyle, act: Sequence[AnnotatedTrailEntry], columns: Sequence[str]) -> BriefRow:
+    """Write an act in four columns. Where the reader looks after many patients, it also has the ids to act on."""
+    entry = act[0]
+    who = [format_entry_actor(style.wallet, entry)] if "ACTOR" in columns else []
+    if "MEMBER" in columns and entry.actor != entry.patient:
+        who.append(entry.hospital or entry.member)
+    action = name_export(msgspec.to_builtins(entry)).get("action", entry.action)
+    what = describe_act(ActNames(style.wallet, style.rules), act, action)
+    if remark := _remark(style, entry, action):
+        what += f": {remark}"
+    if "ACTOR" not in columns and entry.actor == entry.member:
+        what = f"{entry.hospital or entry.member} {what}"  # A practitioner's trail also has their hospital's acts.
+    if "PATIENT" in columns:
+        patient = entry.patient and entry.patient != entry.actor and f"patient {style.wallet.shown(entry.patient)}"
+        about = entry.record if len(act) == 1 and entry.record else entry.case
+        if ids := ", ".join(filter(None, (patient, about and short_id(about)))):
+            what += f" ({ids})"
+    if "WHAT" in columns and entry.finding and entry.finding != "refused":
+        what = f"[{format_action_or_status(entry.finding)}] {what}"
+    more = len({each.transaction for each in act}) - 1
+    transactions = short_id(entry.transaction) + f" +{more:,}" * bool(more)
+    return BriefRow(entry.time, ", ".join(dict.fromkeys(filter(None, who))), what, transactions)
 
 
-def _is_same_import(earlier: AnnotatedTrailEntry, later: AnnotatedTrailEntry) -> bool:
-    """Tell whether somebody has added two records in one go, and nothing else is to be said of either."""
-    return (
-        all(each.action == "add-record" and format_outcome(each) == "ok" for each in (earlier, later))
-        and (earlier.actor, earlier.patient, earlier.consent) == (later.actor, later.patient, later.consent)
-        and later.at - earlier.at <= _IMPORT_PAUSE_MAX
-    )
-
-
-def _brief_row(entry: AnnotatedTrailEntry, cells: dict[str, object]) -> BriefRow:
-    """Put all cells of an entry into four columns, which fit a terminal."""
-    said = {name: str(value) for name, value in cells.items() if value not in (None, "", "-")}
-    who = dict.fromkeys(said[name] for name in ("ACTOR", "MEMBER") if name in said)
-    action = said.get("ACTION", "")
-    forms = _BRIEF | {"ACTION": _ACTION_WORDS.get(action, "{}")}
-    if not said.keys() & {"RECORD", "ABOUT"}:
-        forms["PATIENT"] = "{}" if action == "register patient" else "(patient {})"
-    what = " ".join(output_format.format(said[name]) for name, output_format in forms.items() if name in said)
-    result = said.get("OUTCOME", "ok")
-    if result == _EXPORTED:
-        what = what.replace(action, f"export for study {short_id(entry.study)}", 1) + ": without name or numbers"
-    elif result not in ("ok", action):
-        what += f": {result}"
-    return BriefRow(entry.time, ", ".join(who), what, short_id(entry.transaction))
+def _remark(style: TrailStyle, entry: AnnotatedTrailEntry, action: str) -> str:
+    """Return what the full table's outcome says beyond the words of an act."""
+    if entry.outcome != "ok":
+        return format_vote(style.wallet, entry)
+    if action in ("read", "vouch", EXPORT_ACTION) and not entry.newer:
+        return ""
+    outcome = str(_COLUMNS["OUTCOME"](style, entry))
+    return "" if outcome == "ok" else outcome
 
 
 def format_action(action: str) -> str:
     """Return the words for an action, such as ``grant``, if ``is_brief``."""
-    words = format_action_or_status(action)
-    return _ACTION_WORDS.get(words, words) if is_brief() else words
+    return format_attempt(action) if is_brief() else action
 
 
 def select_output_format(output_format: str) -> None:

@@ -112,11 +112,9 @@ def summarise_transaction(session: Session, receipt: Receipt, things: Json) -> S
         words = fetch_consent_sentence(session, rule)
         sentence = f"{sentence} It said: {words}" if is_ended else words
         said = {"until"}
-    hospitals = len(session.epochs.of(receipt.proven.header.epoch).validators)
     details = [
         *(short_id(value) if len(ids) == 1 else f"{name} {short_id(value)}" for name, value in ids.items()),
-        f"tx {short_id(receipt.transaction)}",
-        f"block {receipt.height:,}, signed by {len(receipt.validators)} of {format_count(hospitals, 'hospital')}",
+        *format_receipt_details(session, receipt),
     ]
     rest = {name: value for name, value in things.items() if name not in {*ids, *said, *_NOT_NEEDED} and value != []}
     return Summary(
@@ -124,6 +122,15 @@ def summarise_transaction(session: Session, receipt: Receipt, things: Json) -> S
         details,
         format_fields((name.replace("_", " "), each) for name, each in session.wallet.named(rest).items()),
     )
+
+
+def format_receipt_details(session: Session, receipt: Receipt) -> list[str]:
+    """Say which transaction and block a receipt is for, and how many hospitals have signed it."""
+    hospitals = len(session.epochs.of(receipt.proven.header.epoch).validators)
+    return [
+        f"tx {short_id(receipt.transaction)}",
+        f"block {receipt.height:,}, signed by {len(receipt.validators)} of {format_count(hospitals, 'hospital')}",
+    ]
 
 
 def transaction_sentence(proven: Proven, name_of: Callable[[bytes], str]) -> str:

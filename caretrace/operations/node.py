@@ -4,7 +4,7 @@ from msgspec import Struct
 
 from caretrace.answers.checks import MachineChecks
 from caretrace.answers.network import BlockList
-from caretrace.answers.status import ConfirmedHeight, Status
+from caretrace.answers.status import ConfirmedHeight, Hospitals, Status
 from caretrace.operations.operation import NoQuestion, Operation
 
 
@@ -17,6 +17,7 @@ class BlocksQuestion(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 STATUS = Operation("GET /v1/status", NoQuestion, Status)
+HOSPITALS = Operation("GET /v1/hospitals", NoQuestion, Hospitals)
 CONFIRMED = Operation("GET /v1/confirmed", NoQuestion, ConfirmedHeight)
 BLOCKS = Operation("GET /v1/blocks", BlocksQuestion, BlockList)
 CHECK_MACHINE = Operation("POST /v1/checks", NoQuestion, MachineChecks, in_url=True)

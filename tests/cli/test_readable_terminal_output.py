@@ -62,6 +62,13 @@ def test_an_error_has_short_ids_where_they_are_enough(
     assert words(capsys.readouterr().err) == f"caretrace: a.b: {shown}"
 
 
+@pytest.mark.usefixtures("_terminal")
+def test_a_refusal_begins_with_its_words_and_keeps_its_code(capsys: pytest.CaptureFixture[str]) -> None:
+    CommandError(CareTraceError("a.b", "you may not", exit_code=Exit.REFUSED)).show()
+
+    assert capsys.readouterr().err == "✗ you may not (a.b)\n"
+
+
 def test_an_error_in_a_pipe_has_the_whole_id(capsys: pytest.CaptureFixture[str]) -> None:
     CommandError(CareTraceError("a.b", STUDY, exit_code=Exit.REFUSED, transaction=TRANSACTION)).show()
 
@@ -191,8 +198,8 @@ def test_trails_name_actions_and_refusals_in_words(network: Operated) -> None:
         piped = network.run(*line.split()).stdout
         for code in ("add-record", "register-patient", "consent.denied"):
             assert (code in screen, code in piped) == (False, True)
-        assert "add record" in screen
-    assert "register patient pia" in screen
+        assert "north added a visit or note" in screen
+    assert "pia registered at north" in screen
 
 
 def test_an_export_tells_erased_records_from_missing_ones(network: Operated) -> None:

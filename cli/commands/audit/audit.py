@@ -65,11 +65,10 @@ from cli.access_log import (
     format_report_coverage,
     show_permit_reuse,
 )
-from cli.command import CommandGroup, CommandResult
+from cli.command import CommandGroup, CommandResult, render_result
 from cli.commands.audit.study_disclosures import FETCHABLE, ExportWithoutEntry, find_exports_without_entry
 from cli.layout import (
     format_action_or_status,
-    format_field_name,
     format_refusal,
     format_table,
     format_timestamp,
@@ -80,8 +79,9 @@ from cli.local_time import Zone, format_time_cell, format_zone_for_heading, hosp
 from cli.lookup import format_actor
 from cli.options import normalise_id_or_member_name, scoped_to_member, with_read_only_session
 from cli.practitioner_names import find_practitioner
-from cli.summary import StatusMark, Summary, format_count, format_list, format_local_time
+from cli.summary import StatusMark, Summary, format_count, format_local_time
 from cli.times import SINCE, UP_TO
+from cli.trail_acts import count_accesses
 from cli.trail_formats import (
     NAMED,
     OF_FINDINGS,
@@ -201,13 +201,15 @@ def show_patient_trail(
 
     Accesses in linked charts, and in the logs of the hospitals that have records of the patient, get one row for each
     person and day. Other hospitals answer only if the wallet has the key of the patient, or the requester.
-    A pipe, or --verbose, gets each record of an import, and all accesses as a second list. The formats csv, excel and
-    fhir have only the ledger's entries. For a spreadsheet of all accesses, add --looks.
+    A terminal shows one row for each act. A pipe, or --verbose, gets every entry with its ids, and all accesses as a
+    second list. The formats csv, excel and fhir have only the ledger's entries. For a spreadsheet of all accesses, add
+    --looks.
 
     Without --prove, you rely on the node. With it, the exit code is 6 if an entry differs from the ledger or from its
     checkpoint, or if the trail cannot be proved complete. That proof needs protocol version 3, and
     covers the time since then. Accesses to a matched chart whose proof you may not fetch are marked as not verified,
-    and do not change the exit code.
+    and do not change the exit code. No proof covers names, roles, what a row says of a consent's terms, or what a
+    hospital has not logged.
     """
     if repeats and (prove or looks):
         other = "--prove" if prove else "--looks"
@@ -236,10 +238,13 @@ def show_patient_trail(
         report = _fetch_accesses(session, history, query, trail["entries"], proved, is_required=looks)
     is_one_table = is_brief() and not (looks or unfold)
     accesses = [*accesses_beside_trail(session, report, trail["entries"])] if report and is_one_table else []
+    subject = f"{session.wallet.shown(did)}'s trail"
+    counts = _format_counts(trail, query, accesses)
     if proved:
         shown = _proved_trail(session, proved, trail, form, accesses)
+        shown = _with_verdict(shown, proved, subject, counts) if form == "table" else shown
     else:
-        shown = _trail_output(session, trail, form, OF_PATIENT, accesses)
+        shown = _trail_output(session, trail, form, OF_PATIENT, accesses, subject=subject, counts=counts)
     if form in ("table", "json") and session.status.protocol.version >= 3:
         shown = _with_successions(session, shown, did)
     if report is None:
@@ -320,7 +325,11 @@ def show_record_trail(
 ) -> CommandResult:
     """Show what happened to one record, oldest first."""
     path = RECORD_TRAIL.path(record=resolve_id_prefix(session, IdKind.RECORD, record_id))
-    return _trail_output(session, _fetch_trail(session, path, period_query(**bounds), without), form, OF_PATIENT)
+    query = period_query(**bounds)
+    trail = _fetch_trail(session, path, query, without)
+    return _trail_output(
+        session, trail, form, OF_PATIENT, subject="The record's trail", counts=_format_counts(trail, query)
+    )
 
 
 @audit.command(
@@ -342,8 +351,11 @@ def show_practitioner_trail(
 
     These are the ledger's entries. caretrace officer person also shows accesses in the hospital's own systems.
     """
-    path = PRACTITIONER_TRAIL.path(did=find_practitioner(session, who, of_any_member=True))
-    return _trail_output(session, _fetch_trail(session, path, period_query(**bounds), without), form, OF_PRACTITIONER)
+    did = find_practitioner(session, who, of_any_member=True)
+    query = period_query(**bounds)
+    trail = _fetch_trail(session, PRACTITIONER_TRAIL.path(did=did), query, without)
+    subject = f"{session.wallet.shown(did)}'s trail"
+    return _trail_output(session, trail, form, OF_PRACTITIONER, subject=subject, counts=_format_counts(trail, query))
 
 
 def _fetch_trail(session: Session, path: str, query: Query, without: frozenset[str]) -> Json:
@@ -356,16 +368,31 @@ def _fetch_trail(session: Session, path: str, query: Query, without: frozenset[s
     return fields
 
 
+def _format_counts(fields: Json, query: Query, accesses: Sequence[BriefRow] = ()) -> str:
+    """Write the end of a trail's heading, such as ``: 1 read, 1 refusal``."""
+    counts = count_accesses([*map(parse_trail_entry, fields["entries"])])
+    if not counts:
+        return ""
+    period = " in this period" if query.get("from") or query.get("to") else ""
+    others = ", and other accesses" if accesses else ""
+    return f": {', '.join(counts)}{others}{period}"
+
+
 def _trail_output(
-    session: Session, fields: Json, form: str, columns: tuple[str, ...], accesses: Sequence[BriefRow] = ()
+    session: Session,
+    fields: Json,
+    form: str,
+    columns: tuple[str, ...],
+    accesses: Sequence[BriefRow] = (),
+    *,
+    subject: str,
+    counts: str,
 ) -> CommandResult:
     entries = [*fields["entries"], *accesses]
     note = "Some records may be hidden from you. Their entries, and some others, are left out."
     answer = build_trail_output(session, fields, form, columns, accesses=accesses)
     if form == "table":
-        answer = answer.listing(
-            entries, f"Found {format_count(len(entries), 'entry', 'entries')} in the trail, the oldest first."
-        )
+        answer = answer.listing(entries, f"{subject}, as {session.status.member} lists it{counts}.")
     return replace(answer, note=note) if "withheld" in fields else answer
 
 
@@ -559,6 +586,8 @@ def _findings_output(
         ),
         format_table(["EMERGENCIES OPENED BY", "MEMBER", "TIMES"], rows, ""),
     ]
+    if is_brief() and actions and not entries:
+        told = CommandResult(told.fields)  # The heading says that nothing was found.
     told = replace(told, text="\n\n".join(filter(None, (*tables, told.text))))
     return told.with_heading(
         f"Found {format_count(counts.total(), 'entry', 'entries') if counts else 'nothing'} to look into."
@@ -854,13 +883,6 @@ def _disclosures_table(listed: list[_Disclosure], zone: Zone, *, is_whole: bool)
 # --- Showing a proved trail -------------------------------------------------------------------------------------------
 
 
-_UNCHECKED_WORDS = {
-    "actor_name": "names",
-    "hospital": "names",
-    "actor_role": "roles",
-    "ask": "contacts",
-    "detail": "explanations",
-}
 _SINGLY = "Each {}entry has a valid receipt, but entries may be missing."
 
 
@@ -885,42 +907,35 @@ def _proved_trail(
 
     The exit code is 0 only if the node has proved all that a node can prove to this caller, from version 3 on.
     """
-    trails = trail.parts
-    gaps = trail.gaps
-    lines = trail.entries
-    is_proved = trail.is_proved_where_permitted
-    said = [_statement(session.wallet.shown(each), part) for each, part in trails.items()] + gaps
-    said += trail_lines.newer_in(lines)
+    said = [_statement(session.wallet.shown(did), part) for did, part in trail.parts.items()]
+    warnings = [*trail.gaps, *trail_lines.newer_in(trail.entries)]
     if trail.lost_periods:
         fields["lost_periods"] = msgspec.to_builtins(trail.lost_periods)
-        said.append("The proof does not cover entries that a reopening of the ledger has dropped.")
-    if gaps:
-        said.append("So entries of this person may be missing.")
-    if trail.unchecked:
-        said.append(_format_unchecked(trail.unchecked))
-    columns = OF_PATIENT if len(trails) == 1 else (*OF_PATIENT[:1], "PATIENT", *OF_PATIENT[1:])
+        warnings.append("The proof does not cover entries that a reopening of the ledger has dropped.")
+    if trail.gaps:
+        warnings.append("So entries of this person may be missing.")
+    said += warnings
+    if trail.unchecked and not is_brief():
+        said.append(f"Not checked, because the signed outcomes do not always have them: {', '.join(trail.unchecked)}.")
+    columns = OF_PATIENT if len(trail.parts) == 1 else (*OF_PATIENT[:1], "PATIENT", *OF_PATIENT[1:])
     shown = replace(
         build_trail_output(session, fields, form, columns, accesses=accesses),
-        exit_code=Exit.OK if is_proved else Exit.UNVERIFIED,
+        exit_code=Exit.OK if trail.is_proved_where_permitted else Exit.UNVERIFIED,
     )
     words = "\n".join(said)
     if form != "table":
         return replace(shown, note=words)
-    verdict, mark = (
-        ("None is missing", StatusMark.GOOD)
-        if trail.is_complete and is_proved and not trail.lost_periods
-        else ("Others may be missing", StatusMark.WARNING)
-    )
-    return shown.followed_by(f"\n\n{words}").with_heading(
-        f"Verified {format_count(len(lines), 'entry', 'entries')} of the trail. {verdict}.", mark
-    )
+    told = shown.followed_by(f"\n\n{words}")
+    if trail.is_complete and not warnings:
+        return told.with_summary(lambda: Summary(body=render_result(shown)))  # The heading says it all.
+    return told
 
 
-def _format_unchecked(fields: Sequence[str]) -> str:
-    if not is_brief():
-        return f"Not checked, because the signed outcomes do not always have them: {', '.join(fields)}."
-    words = dict.fromkeys(_UNCHECKED_WORDS.get(name) or format_field_name(name) for name in fields)
-    return f"Not proved: the entries' {format_list([*words])}."
+def _with_verdict(shown: CommandResult, trail: Trail, subject: str, counts: str) -> CommandResult:
+    if trail.is_complete and not trail.lost_periods:
+        until = format_local_time(trail.until)
+        return shown.with_heading(f"{subject} is complete until {until}{counts}.", StatusMark.GOOD)
+    return shown.with_heading(f"{subject} may lack entries. Those shown are verified{counts}.", StatusMark.WARNING)
 
 
 def _statement(who: str, trail: VerifiedTrail) -> str:

@@ -3,11 +3,14 @@
 from dataclasses import asdict
 
 from caretrace.client.errors import CareTraceError, usage_error
-from caretrace.client.recipients import EVERYONE, OtherGround, find_wider_consents, revoke_consents_to
+from caretrace.client.lookup import find_signer_and_patient
+from caretrace.client.recipients import EVERYONE, OtherGround, RevokedConsents, find_wider_consents, revoke_consents_to
 from caretrace.client.session import Session
 from cli.command import CommandResult
-from cli.layout import printable
-from cli.summary import StatusMark, format_count
+from cli.layout import printable, short_id
+from cli.lookup import wallet_with_display_names
+from cli.summary import StatusMark, Summary, format_count
+from cli.transaction_summaries import format_receipt_details
 
 _GROUNDS = {
     "consent": "a consent to {holder}. To end it: caretrace consent revoke --to {holder}",
@@ -44,7 +47,25 @@ def revoke_by_recipient(session: Session, to: str, patient: str | None, signer: 
         "other_grounds": None if grounds is None else [asdict(ground) for ground in grounds],
     }
     mark = StatusMark.GOOD if grounds == [] else StatusMark.WARNING
-    return CommandResult(fields, f"{sentence}\n{body}".strip()).with_sentence(sentence, body=body, mark=mark)
+
+    def summary() -> Summary:
+        if grounds != [] or not revoked.ids:
+            return Summary(sentence, _format_details(session, revoked), body, mark)
+        _, did, _ = find_signer_and_patient(session, patient, signer)
+        shown = wallet_with_display_names(session, [revoked.recipient]).shown
+        ended = format_count(len(revoked.ids), "consent has", "consents have")
+        result = f"{shown(revoked.recipient)} can no longer read {shown(did)}'s records. {ended} ended."
+        return Summary(result, _format_details(session, revoked), body, mark)
+
+    return CommandResult(fields, f"{sentence}\n{body}".strip()).with_summary(summary)
+
+
+def _format_details(session: Session, revoked: RevokedConsents) -> list[str]:
+    """Return the consents' ids, and the transaction after which all have ended."""
+    if not revoked.receipts:
+        return []
+    last = max(revoked.receipts, key=lambda receipt: receipt.height)
+    return [*map(short_id, revoked.ids), *format_receipt_details(session, last)]
 
 
 def _format_ground(session: Session, ground: OtherGround, recipient: str) -> str:

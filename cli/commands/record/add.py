@@ -25,7 +25,13 @@ from caretrace.client.records import (
 from caretrace.client.session import Session
 from caretrace.keys.file_names import FileName
 from cli.command import CliCommand, CommandResult
-from cli.commands.record.conversion import await_conversions, conversion_fields, conversion_notes
+from cli.commands.record.conversion import (
+    await_conversions,
+    conversion_fields,
+    conversion_gaps,
+    conversion_notes,
+    format_conversion_count,
+)
 from cli.commands.record.dicom_folder import pack_study
 from cli.commands.record.options import build_reingest_query, reingest_options
 from cli.commands.record.record_import import (
@@ -34,7 +40,7 @@ from cli.commands.record.record_import import (
     missing_attachment_notes,
 )
 from cli.consent_text import format_categories
-from cli.layout import format_table, printable
+from cli.layout import format_table, is_brief, printable
 from cli.lookup import describe_chart
 from cli.options import (
     with_transaction_session,
@@ -196,7 +202,9 @@ def _dry_run_result(uploads: Sequence[_Upload]) -> CommandResult:
     )
 
 
-def _add_one(session: Session, upload: _Upload, patient: str, who: str, query: Json) -> CommandResult:
+def _add_one(
+    session: Session, upload: _Upload, patient: str, who: str, query: Json, *, is_one_of_several: bool = False
+) -> CommandResult:
     filed = upload.classification
     with upload.path.open("rb") as file:
         made = upload_new_record(
@@ -225,19 +233,23 @@ def _add_one(session: Session, upload: _Upload, patient: str, who: str, query: J
     if made.duplicate_of:
         added = added.with_fields(duplicate_of=made.duplicate_of)
         notes.append(describe_duplicate(made.duplicate_of))
+    converted = await_conversions(session, [made.record]) if made.converts and made.record and session.waits else []
+    remarks = conversion_notes(converted)
     if (lost := made.amends) and "again" not in query:
         added = with_summary_sentence(added.with_fields(amends=lost), lambda: "The file replaces a lost record.")
         notes.append(f"it becomes the next version of the lost record {lost}: category, date and length match")
     else:
         kinds = format_categories(filed.categories)
+        if converted and is_brief() and not is_one_of_several:
+            kinds += f", and {format_conversion_count(converted)}"
+            remarks = conversion_gaps(converted)
         added = with_summary_sentence(
             added, lambda: f"Added {upload.title} to {describe_chart(session, patient, who)}, under {kinds}."
         )
-    converted = await_conversions(session, [made.record]) if made.converts and made.record and session.waits else []
     return replace(
         added,
         fields=added.fields | conversion_fields(converted),
-        note="\n".join([*notes, *conversion_notes(converted)]),
+        note="\n".join([*notes, *remarks]),
     )
 
 
@@ -254,7 +266,7 @@ def _add_several(session: Session, uploads: Sequence[_Upload], patient: str, who
     notes = list[str]()
     for number, upload in enumerate(uploads, 1):
         try:
-            added = _add_one(session, upload, patient, who, query)
+            added = _add_one(session, upload, patient, who, query, is_one_of_several=True)
         except CareTraceError as error:
             done = format_count(len(records), "file")
             error.message = (

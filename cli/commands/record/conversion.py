@@ -35,12 +35,21 @@ def conversion_fields(conversions: Sequence[RecordConversion]) -> Json:
 
 def conversion_notes(conversions: Sequence[RecordConversion]) -> list[str]:
     """Count the derived records, and list what only the originals have."""
+    return [format_conversion_count(conversions), *conversion_gaps(conversions)] if conversions else []
+
+
+def format_conversion_count(conversions: Sequence[RecordConversion]) -> str:
+    """Write ``converted to 2 FHIR records``."""
     count = len({one.record for each in conversions for one in each.derived})
+    return f"converted to {format_count(count, 'FHIR record')}"
+
+
+def conversion_gaps(conversions: Sequence[RecordConversion]) -> list[str]:
+    """List what only the originals have."""
     types = defaultdict[tuple[str, str], list[str]](list)
     for each in conversions:
         for gap in each.gaps:
             types[each.record, gap.why].append(gap.type.replace("*", "any type"))
-    gaps = [
+    return [
         printable(f"only in {short_id(record)} ({', '.join(some)}): {why}") for (record, why), some in types.items()
     ]
-    return [f"converted to {format_count(count, 'FHIR record')}", *gaps] if conversions else []

@@ -156,8 +156,10 @@ def _export_result(
     failures = format_table(
         ["RECORD", "NOT READ, BECAUSE"], [[record, each.why] for record, each in unread.items()], ""
     )
-    written = (each for each in results.values() if isinstance(each, RecordFile))
+    written = [each for each in results.values() if isinstance(each, RecordFile)]
     named = [[f"{short_id(each.file)}*{Path(each.file).suffix}", each.name] for each in written if each.name]
+    if named and (unnamed := len(written) - len(named)):
+        named.append([f"and {unnamed:,} more", "without a name"])
     body = "\n\n".join(filter(None, (format_table(["FILE", "NAME"], named, ""), failures)))
     return done.with_summary(
         lambda: Summary(sentence, body=body, mark=StatusMark.WARNING if notes else StatusMark.GOOD)

@@ -1,5 +1,6 @@
 """``caretrace record get``: reads one record."""
 
+import shlex
 import sys
 from codecs import getincrementaldecoder
 from collections.abc import Callable
@@ -20,7 +21,8 @@ from caretrace.protocol.ids import IdKind
 from cli.command import CliCommand, CommandResult, wants_json
 from cli.commands.record.options import find_reader_key
 from cli.commands.record.record import at_current_id, format_brief_records
-from cli.layout import format_fields, is_brief, printable, short_id
+from cli.consent_text import format_categories
+from cli.layout import format_fields, format_purpose, is_brief, printable, short_id
 from cli.options import (
     FILE,
     with_signing_session,
@@ -123,7 +125,30 @@ def read_record_content(
             lambda: _reading_summary(reading, out, format_fields(views.fields.items()) if views else "")
         )
 
-    return _read_latest(session, chosen, read) if latest else at_current_id(chosen[0], read)
+    try:
+        return _read_latest(session, chosen, read) if latest else at_current_id(chosen[0], read)
+    except CareTraceError as error:
+        if error.code == "consent.denied" and is_brief() and patient and code and not (record_id or case_id):
+            _explain_refusal(session, error, key, patient, parse_purpose(code), [*map(parse_category, categories)])
+        raise
+
+
+def _explain_refusal(
+    session: Session, error: CareTraceError, key: Key, patient: str, purpose: str, categories: list[str]
+) -> None:
+    """Say who was refused what, and give the command that this wallet can use to change that."""
+    has_patients_key = patient in {own.name for own in session.wallet.keys()}  # noqa: SIM118
+    whose = patient if has_patients_key else "the patient"
+    what = format_categories(categories, "or")
+    error.message = f"{key.name} may not read {whose}'s {what} for {format_purpose(purpose)}: no consent covers it."
+    terms = ["--purpose", format_purpose(purpose), *(word for each in categories for word in ("--category", each))]
+    if has_patients_key:
+        advice = f"let {patient} permit it"
+        command = ["consent", "grant", "--patient", patient, "--to", key.name, *terms]
+    else:
+        advice = "if you treat the patient, ask for consent"
+        command = ["access", "ask", "--patient", patient, "--as", key.name, "--words", "WHY", *terms]
+    error.hint = " ".join([f"{advice}: caretrace", shlex.join(command), "--until 7d", *session.locator.options])
 
 
 def _read_latest(session: Session, chosen: list[str], read: Callable[[str], CommandResult]) -> CommandResult:

@@ -20,9 +20,8 @@ signs two transactions, one for each version.
 
 import shlex
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from datetime import datetime
 from functools import partial
 from pathlib import Path
 
@@ -75,7 +74,8 @@ from caretrace.protocol.signatures import sign
 from cli.command import CommandGroup, CommandResult
 from cli.commands.record.conversion import await_conversions
 from cli.consent_text import format_categories
-from cli.layout import format_fields, format_table, in_local_time, printable, short_id
+from cli.layout import format_fields, format_table, printable, short_id
+from cli.lookup import fetch_hospital_names
 from cli.options import (
     INPUT,
     current_os_user_name,
@@ -86,7 +86,7 @@ from cli.options import (
     with_signing_session,
     with_transaction_session,
 )
-from cli.summary import StatusMark, Summary, format_count, format_list, format_local_time
+from cli.summary import StatusMark, Summary, format_count, format_list, format_local_day, format_local_time
 from cli.times import CLINICAL_DATE
 from cli.writing import await_commit_result, submit_payload, with_summary_sentence
 
@@ -196,7 +196,8 @@ def list_records(session: Session, who: str, linked: bool, with_names: bool) -> 
         if count < len(records):
             sentence += f" ({format_count(len(records), 'version')})"
         if records:
-            custodians = sorted({record.custodian for record in records})
+            hospitals = fetch_hospital_names(session)
+            custodians = sorted({hospitals.get(record.custodian, record.custodian) for record in records})
             sentence += f" at {format_list(custodians)}"
         sentence += " in this list, which is incomplete." if is_partial else "."
         brief = format_brief_records(records, session.status.member, names)
@@ -206,16 +207,17 @@ def list_records(session: Session, who: str, linked: bool, with_names: bool) -> 
     return CommandResult(fields, format_table(columns, rows, "no records"), note).with_summary(summary)
 
 
-def format_brief_records(records: Iterable[Record], member: str, names: Mapping[str, str]) -> str:
+def format_brief_records(records: Sequence[Record], member: str, names: Mapping[str, str]) -> str:
     """Return the table of records for a terminal, as the node of ``member`` has listed them."""
+    has_several_custodians = len({shown.custodian for shown in records}) > 1
     rows = [
         [
             shown.record,
             names.get(shown.record),
             shown.categories or shown.category,
             shown.year,
-            shown.custodian,
-            in_local_time(datetime.fromisoformat(shown.time)).date(),
+            shown.custodian if has_several_custodians else None,
+            format_local_day(shown.time),
             _format_status(shown, member),
         ]
         for shown in records
@@ -341,6 +343,9 @@ def amend_record(
     Then the node's log shows who decided it. Consents and exclusions for the record also apply to the correction. The
     patient's trail shows it, and whether labels were removed.
     """
+    # Imported late: only this command needs it.
+    from node.formats.analysis.classification import UNDATED
+
     record = resolve_id_prefix(session, IdKind.RECORD, record_id)
     topics = tuple(map(_topic, denied))
     session.require_same_network()
@@ -369,9 +374,9 @@ def amend_record(
         time.monotonic(),
         lambda receipt: {"record": new_record_from_receipt(receipt, deposited).id, "amends": record},
     )
-    return replace(
-        amended, note="\n".join(filter(None, (amended.note, *(f"guessed: {guess}" for guess in deposited.guesses))))
-    )
+    # A correction without a date keeps that of its record, so that is no news.
+    guesses = [f"guessed: {guess}" for guess in deposited.guesses if guess != UNDATED.guess]
+    return replace(amended, note="\n".join(filter(None, (amended.note, *guesses))))
 
 
 def _topic(code: str) -> str:

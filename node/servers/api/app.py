@@ -35,7 +35,7 @@ from caretrace.answers.status import (
     Status,
 )
 from caretrace.operations.ledger import EPOCHS_FILE, GENESIS_FILE
-from caretrace.operations.node import CONFIRMED, STATUS
+from caretrace.operations.node import CONFIRMED, HOSPITALS, STATUS
 from caretrace.protocol.people import DESK_RECOVERY_SINCE
 from node.hospital.access_log.days import hospital_time_zone_name
 from node.hospital.records.ingest.planner import IngestError
@@ -248,7 +248,7 @@ class NodeRoutes:
         """The file of epochs, which proves every later validator set from genesis on."""
         return Response(self._services.ledger.epochs.render(), media_type=OCTETS)
 
-    @route("GET /v1/hospitals", reveals=DisclosureLevel.NETWORK, anybody=True)
+    @route(HOSPITALS.name, reveals=DisclosureLevel.NETWORK, anybody=True)
     async def hospitals(self) -> Hospitals:
         """The current members, with the names and contacts that they give to patients."""
         lists = map(self._services.staff_lists.of, MEMBER_NAMES.get(self._services.ledger.state))

@@ -112,8 +112,9 @@ def test_in_a_terminal_the_hospitals_logs_join_the_trails_table(week: Operated, 
 
     table = screen.split("\n\n")[1]
     assert [table.count(name) for name in ("Nora Neighbour", "Sam South", "Late Comer", "OSEI")] == [2, 1, 1, 0]
-    assert table.index("Sam South") < table.index("grant consent") < table.index("Late Comer")
-    assert ("Not proved: the entries' names, roles, contacts" in screen) is bool(option)
+    assert table.index("Sam South") < table.index("let ") < table.index("Late Comer")
+    assert ("may be missing from north's log" in " ".join(screen.split())) is bool(option)
+    assert "Included: north's own EHR, from" in screen
     assert "Programs: 1. --unfold shows them." in screen
 
 

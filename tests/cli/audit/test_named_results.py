@@ -1,6 +1,7 @@
 """Receipts, trails and blocks say who did what."""
 
 import json
+import re
 from pathlib import Path
 
 from tests.support.operated_nodes import Operated
@@ -41,12 +42,11 @@ def test_records_that_are_added_in_one_go_are_one_row_but_only_in_a_terminal(sha
     for count in range(4):
         add_note(shared, f"note {count}")
     shared.chain.wait(3600)
-    later = add_note(shared, "a later note")
+    add_note(shared, "a later note")
 
     screen = words_on_screen(shared, "audit patient pia")
 
-    assert "add 4 records in 4 transactions" in screen
-    assert f"add record note {later[:12]}" in screen
+    assert re.search(r"north added 4 visits and notes \w{12} \+3 .* north added a visit or note", screen)
     assert shared.run("audit", "patient", "pia").stdout.count("add-record") == 5
 
 
@@ -62,7 +62,7 @@ def test_an_import_is_one_row(shared: Operated) -> None:
     shared.ask("patient", "register", "ida")
     shared.ask("record", "import", str(file), "--patient", "ida")
 
-    assert "add 2 records: 1 condition" in words_on_screen(shared, "audit patient ida")
+    assert "added 2 records (a diagnosis, a procedure)" in words_on_screen(shared, "audit patient ida")
 
 
 def test_blocks_are_listed_down_to_the_first_and_name_their_transactions(shared: Operated) -> None:

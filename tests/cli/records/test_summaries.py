@@ -88,15 +88,16 @@ def test_a_trail_and_the_list_of_requests_stay_tables(network: Operated) -> None
         on_screen(network, f"{each} pia --node north") for each in ("audit patient", "access list --patient")
     )
 
-    assert re.match(r"Found \d+ entries in the trail, the oldest first.\n\nTIME \(\w+\) +WHO +WHAT +TX\n", trail)
+    assert re.match(r"pia's trail, as north lists it: 1 refusal.\n\nTIME \(\w+\) +WHO +WHAT +TX\n", trail)
     assert re.match(r"Found 1 request to read.\n\nLAST \(\w+\) +WHO +OUTCOME +ID\n", accesses)
     for listed in (trail.split("\n\n")[1], accesses):
-        assert all(each in listed for each in ("ben, south", "laboratory", record[:12], "treatment", "consents"))
+        assert all(each in listed for each in ("ben, south", "laboratory", "consent"))
         assert not re.search(r"TREAT|consent\.denied", listed)
         assert max(map(len, listed.splitlines())) <= 80
+    assert all(each in accesses for each in (record[:12], "treatment"))
     assert trail.count("ben, south") == 1
     assert "Who looked" not in trail
-    assert "Not covered: the own system of north" in trail
+    assert "Not included: north's own EHR" in trail
     assert "refused: consent.denied" in network.run("audit", "patient", "pia", "--node", "north").stdout
 
 

@@ -21,16 +21,14 @@ BLOCKS = {language: text for _, language, text in BLOCK.findall(README.read_text
 WRITE_THE_NOTE, *COMMANDS = BLOCKS["sh"].splitlines()
 COMMANDS_WITH_OUTPUT = 5
 EXIT_CODES = [0, 0, 0, 0, 4, 0, 0, 0, 0]
-TRAIL_ROW = re.compile(r"^\d{4}-.*\n(?: .*\n)*", re.MULTILINE)
+TRAIL_ROW = re.compile(r"^\d+ \w{3} \d\d:\d\d ", re.MULTILINE)
+TRANSACTION = re.compile(r"\b[0-9a-f]{12}\b")
 VARYING = (
     r"\b[a-z]-[a-z2-7]{10}\b",
-    r"\b[0-9a-f]{12}\b",
-    r"\d{4}-\d\d-\d\d",
-    r"\d+ \w{3} \d{4}",
-    r"\d\d:\d\d(:\d\d)?",
+    r"\b\d\d? [A-Z][a-z]{2}\b( \d{4})?",
+    r"\d\d:\d\d",
     r"block \d+",
     r"signed by \d",
-    r"(?<=node's log\.\n)(  .*\n)+",  # Whether the log has had its hourly checkpoint.
 )
 
 
@@ -66,9 +64,9 @@ def type_in_a_pipe(network, command):
 
 
 def without_what_varies(text):
-    """A listing and a refused opening are logged in the background, so the trail's rows have no fixed order."""
-    rows = sorted(re.sub("|".join(VARYING), "…", row) for row in TRAIL_ROW.findall(text))
-    return re.sub("|".join(VARYING), "…", TRAIL_ROW.sub("", text)).splitlines(), rows
+    """A longer date wraps a row around its transaction's id, so only the other words are compared."""
+    words = " ".join(TRANSACTION.sub("", text).split())
+    return re.sub("|".join(VARYING), "…", words).split()
 
 
 def test_a_terminal_shows_what_the_readme_shows_and_its_program_then_reads_the_note(network):
@@ -84,6 +82,8 @@ def test_a_terminal_shows_what_the_readme_shows_and_its_program_then_reads_the_n
 
     assert [each.returncode for each in results] == EXIT_CODES, results
     assert (folder / "copy").read_bytes() == note
+    _, table, caveats = results[-1].stdout.split("\n\n")
+    assert (len(TRAIL_ROW.findall(table)), len(caveats.splitlines())) == (6, 1)
     shown = "".join(f"$ {each.args}\n{each.stdout}" for each in results[-COMMANDS_WITH_OUTPUT:])
     if os.environ.get("RENEW_OUTPUTS"):
         renewed = README.read_text("utf-8").replace(f"```console\n{BLOCKS['console']}", f"```console\n{shown}")
