@@ -1,73 +1,44 @@
 """Tells Sphinx how to make a site of the Markdown pages. ``scripts/site`` runs it at the top of the tree."""
 
 import json
+import posixpath
 import re
 from collections.abc import Iterator
 from html import escape
 from pathlib import Path
 from typing import Any
 
-OPERATING = Path(__file__).with_name("operating.md").read_text("utf-8")
-"""Its table has the operators' pages in the order in which people need them."""
+DOCS = Path(__file__).parent
 
-CONTENTS = {
-    "Manual: first steps": [
-        "Start here <self>",
-        "docs/tour",
-        "docs/how-it-works",
-        "docs/guide/README",
-        "docs/test-networks",
-        "docs/glossary",
-    ],
-    "Manual for operators": [
-        "docs/limits",
-        "docs/operating/go-live",
-        "docs/operating",
-        "docs/upgrading",
-        "Merge two hospitals <docs/guide/merger>",
-    ],
-    "Manual for integrators": ["Connect an EHR by FHIR <docs/guide/integrator>", "docs/library"],
-    "Manual for users": [
-        "Patients <docs/guide/patient>",
-        "Clinicians <docs/guide/clinician>",
-        "Registration desk <docs/guide/desk>",
-        "Privacy officers <docs/guide/privacy-officer>",
-        "Auditors and regulators <docs/guide/auditor>",
-        "Researchers <docs/guide/researcher>",
-        "Pharmacists <docs/guide/pharmacy>",
-        "Track medicines and devices <docs/guide/products>",
-    ],
-    "Reference": ["docs/reference/README", "docs/http", "docs/spec/README", "docs/law", "CHANGELOG"],
-    "Reference: design and evidence": [
-        "docs/architecture",
-        "docs/security",
-        "docs/reliability",
-        "docs/performance",
-        "docs/scaling",
-        "docs/adr/README",
-        "Contributing in short <CONTRIBUTING>",
-        "docs/contributing",
-        "SECURITY",
-    ],
-}
+
+def read_contents() -> dict[str, list[str]]:
+    """Return the pages below each heading of ``docs/README.md``, which alone has the manual's order."""
+    contents = {"The manual": ["Contents <docs/README>"]}
+    for section in (DOCS / "README.md").read_text("utf-8").split("\n## ")[1:]:
+        entries = contents[section.partition("\n")[0]] = []
+        for number, title, link in re.findall(r"^(?:(\d+\. )|\* )\[(.+?)\]\((.+?)\.md\)", section, re.MULTILINE):
+            page = posixpath.normpath(f"docs/{link}")
+            entries.append(f"{number}{title} <{'self' if page == 'README' else page}>")
+    return contents
+
+
+CONTENTS = read_contents()
+RARE_TASKS = re.findall(r"\(([\w/-]+)\.md\) \|$", (DOCS / "operating.md").read_text("utf-8"), re.MULTILINE)
 BELOW = {
     "docs/adr/README": ["[0-9]*", "template"],
-    "docs/contributing": ["testing"],
     "docs/law": ["templates/*"],
     "docs/library": ["../examples/README"],
-    "docs/limits": ["tested"],
-    "docs/operating": re.findall(r"\((operating/(?!go-live)[\w-]+)\.md", OPERATING),
+    "docs/operating": RARE_TASKS,
     "docs/reference/README": ["*"],
     "docs/security": ["security/*"],
     "docs/spec/README": ["*"],
     "docs/spec/contracts": ["contracts/*"],
-    "docs/upgrading": ["older-releases", "older-changes", "compatibility"],
 }
 """The pages that the sidebar shows below a page."""
 
 KINDS = (
     ("docs/(reference/(settings|metrics|command-line)|http|law|security.*|glossary)", "Reference", 0.75),
-    ("docs/(reference/.*|templates/.*|older-.*|compatibility)|CHANGELOG", "Reference", 0.55),
+    ("docs/(README|operating|reference/.*|templates/.*|older-.*|compatibility)|CHANGELOG", "Reference", 0.55),
     ("docs/spec/.*", "Specification", 0.5),
     ("docs/(adr/.*|contributing|testing)", "Design", 0.45),
     ("docs/(architecture|reliability|performance|scaling|tested)", "Design", 0.8),

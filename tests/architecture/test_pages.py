@@ -1,12 +1,14 @@
 """The pages of the docs: their links and paths lead somewhere, and generated ones are what the code says."""
 
 import ast
+import os
 import re
 import runpy
 import subprocess
 import sys
 import tomllib
 from collections.abc import Iterator
+from itertools import pairwise
 from pathlib import Path
 
 import click
@@ -66,6 +68,32 @@ def test_the_contents_of_the_site_name_every_page_once() -> None:
     pages = [path for path in files(ROOT / "docs") if path.suffix == ".md"]
 
     assert [shown(page) for page in pages if named.count(page) != 1] == []
+
+
+def listed_pages() -> list[tuple[str, str, Path]]:
+    """What the manual's contents list: the number of a chapter, or nothing for another page; its title; its file."""
+    text = (ROOT / "docs" / "README.md").read_text("utf-8")
+    found = re.findall(r"^(?:(\d+)\.|\*) \[(.+?)\]\((.+?)\)", text, re.MULTILINE)
+    return [(number, title, (ROOT / "docs" / link).resolve()) for number, title, link in found]
+
+
+def test_the_chapters_are_numbered_in_their_order_and_each_ends_with_a_link_to_the_next() -> None:
+    numbers = [int(number) for number, _, _ in listed_pages() if number]
+    lacking = []
+    for (number, _, page), (_, title, following) in pairwise(listed_pages()):
+        link = f"Next: [{title}]({os.path.relpath(following, page.parent)})"
+        # In the README, only the licence follows it.
+        if number and not page.read_text("utf-8").partition("\n## Licence")[0].endswith(f"\n{link}\n"):
+            lacking.append(f"{shown(page)}: {link}")
+
+    assert numbers == list(range(1, max(numbers) + 1))
+    assert lacking == []
+
+
+def test_the_four_parts_have_at_most_35000_words() -> None:
+    words = sum(len(page.read_text("utf-8").split()) for number, _, page in listed_pages() if number)
+
+    assert 0 < words <= 35_000, "move a rare case into an appendix"
 
 
 def test_only_the_pages_about_upgrading_name_an_older_release() -> None:

@@ -20,6 +20,7 @@ from tests.support.source_tree import ROOT
 pytestmark = pytest.mark.cluster
 
 RESTORE, DRAFT, SIGN, APPLY, CHECK = commands_of(ROOT / "docs/operating/reopen.md").values()
+BACKUPS = "/var/backups/caretrace"
 USUAL_RESTORE = RESTORE[0].replace("--ledger", "--organisation-key north-organisation.key")
 
 
@@ -34,10 +35,10 @@ class Operators:
 
     def run(self, name, line):
         """Run a command of the page at one hospital."""
-        line = line.replace(" sign ", " sign --yes ")
+        line = line.replace(" sign ", " sign --yes ").replace(BACKUPS, "backup-north")
         if " draft " not in line:
             line = line.replace("north", name)
-        line = line.replace("/backup/", "backup-").replace("--home /var/lib/caretrace", "")
+        line = line.replace("--home /var/lib/caretrace", "")
         home = [] if "members sign" in line else ["--home", str(self.network.place(name).home)]
         return self.network.run(*shlex.split(line)[1:], *home, "--json")
 
@@ -54,7 +55,7 @@ class Operators:
     def back_up(self, *names, options=""):
         self.network.settle()
         for name in names:
-            self.type_in(name, [f"caretrace backup create /backup/north --to {self.recipients[name]} {options}"])
+            self.type_in(name, [f"caretrace backup create {BACKUPS} --to {self.recipients[name]} {options}"])
 
     def lose(self, *names):
         self.network.kill(*names)

@@ -1,4 +1,4 @@
-"""Four hospitals run docs/operating/go-live.md as a script, with mocks of systemd and of the OpenID provider."""
+"""Four hospitals found a network and go live by script, as docs/operating says, with mocks of systemd and OpenID."""
 
 import json
 import re
@@ -27,7 +27,8 @@ from tests.support.tls_proxy import make_certificate
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-PAGE = (ROOT / "docs/operating/go-live.md").read_text().replace("\\\n", "")
+PAGES = [(ROOT / "docs/operating" / name).read_text() for name in ("founding-options.md", "go-live.md")]
+PAGE = "".join(PAGES).replace("\\\n", "")
 NAMES = ("north", "east", "south", "west")
 
 

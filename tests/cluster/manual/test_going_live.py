@@ -42,6 +42,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 STEPS = {part[0]: part for part in (ROOT / "docs" / "operating" / "setup.md").read_text().split("\n## ")}
 """The sections of the page, by their numbers."""
+STEPS["founding"] = (ROOT / "docs" / "operating" / "found-and-join.md").read_text().split("\n## ")[1]
 FOUNDERS = ("north", "east", "south", "west")
 PASSPHRASE = "of an operator"
 VENDOR: type[UsCore] = VENDORS[os.environ.get("GO_LIVE_EHR", "epic")]
@@ -269,16 +270,16 @@ def see_ottos_allergy(pc: Browser, family: str = "Weiß") -> None:
 
 
 def test_four_hospitals_found_the_network_with_one_command_each(pilot: Pilot) -> None:
-    (found,) = commands_on("1", "north")
-    (join,) = commands_on("1", "east")
+    (found,) = commands_on("founding", "north")
+    (join,) = commands_on("founding", "east")
     host = pilot.north.begin(found)
-    pilot.reply(pilot.north, host, "1", "ct1-")
+    pilot.reply(pilot.north, host, "founding", "ct1-")
     join = join.replace("ct1-…", host.hear(r"(ct1-\w+)\n"))
     typed = {each: host if each is pilot.north else each.begin(join) for each in pilot.machines.values()}
 
     for until_said in ("has come|Here so far", "Signed", "(?!)"):
         for machine, each in reversed(typed.items()):
-            pilot.reply(machine, each, "1", until_said)
+            pilot.reply(machine, each, "founding", until_said)
 
     assert len({each.hear("aloud: (.*)") for each in typed.values()}) == 1
     for each in typed.values():
@@ -287,13 +288,13 @@ def test_four_hospitals_found_the_network_with_one_command_each(pilot: Pilot) ->
 
 @pytest.mark.parametrize("name", FOUNDERS)
 def test_setup_connects_staff_and_ehr(pilot: Pilot, name: str) -> None:
-    pilot.type_step("2", pilot.machines[name])
+    pilot.type_step("1", pilot.machines[name])
 
 
 def test_setup_lets_a_system_send_audit_messages(pilot: Pilot) -> None:
     north = pilot.north
-    pilot.type_step("3", north)
-    (settings,) = re.findall(r"^```text .*?\n(.*?)^```", STEPS["3"], re.MULTILINE | re.DOTALL)
+    pilot.type_step("2", north)
+    (settings,) = re.findall(r"^```text .*?\n(.*?)^```", STEPS["2"], re.MULTILINE | re.DOTALL)
     (file := north.root / "etc/rsyslog.d/caretrace.conf").write_text(north.adapted(settings))
     pilot.stack.enter_context(rsyslog_with(north.root / "rsyslog", f'include(file="{file}")'))
 
@@ -315,7 +316,7 @@ def test_a_physician_of_south_sees_the_allergy_that_only_norths_ehr_had(
     pc.press("[data-view=records]")
     pc.see("main", "Laboratory results (45 records)")
     check(pc)
-    pilot.type_step("4", pilot.north)
+    pilot.type_step("3", pilot.north)
     until(lambda: pilot.north.ask("access cases --open")["cases"])
     (case,) = pilot.north.ask("access cases --open")["cases"]
     assert (case["actor_name"], case["hospital"]) == ("Anna Arzt", "South Hospital")

@@ -18,7 +18,17 @@ from tests.support.source_tree import ROOT
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 FOLDER = ROOT / "docs" / "operating"
-PAGES = ("install.md", "found-and-join.md", "back-up.md", "monitor.md", "../upgrading.md", "restore.md", "keys.md")
+PAGES = (
+    "install.md",
+    "install-options.md",
+    "founding-options.md",
+    "found-and-join.md",
+    "back-up.md",
+    "monitor.md",
+    "../upgrading.md",
+    "restore.md",
+    "keys.md",
+)
 FOUNDERS = ("north", "east", "south", "west")
 HOSPITALS = (*FOUNDERS, "harbour")
 # A comment says who types a command; without one it is north.
@@ -61,7 +71,7 @@ class Machines:
         for here, there in (
             (f"--host {name}.example", f"--host 127.0.0.1 --port {port}"),
             ("/var/lib/caretrace", str(self.folder / name)),
-            ("/backup/", f"{self.folder}/backup-"),
+            ("/var/backups/caretrace", f"{self.folder}/backup-{name}"),
         ):
             line = line.replace(here, there)
         environment = {
@@ -105,8 +115,15 @@ def test_every_page_is_typed_or_needs_another_system() -> None:
     needing = {"sso.md", "patients-without-a-key.md", "hl7.md", "patient-identity.md", "containers.md"}
     needing |= {"security-events.md", "network.md", "data-centre.md", "standby.md", "patient-pages.md"}
     # A fault, a bucket, or a member to remove.
-    needing |= {"repair.md", "storage.md", "members.md"}
+    needing |= {
+        "repair.md",
+        "storage.md",
+        "members.md",
+        "troubleshooting.md",
+        "backup-options.md",
+        "restore-options.md",
+    }
     typed = {*PAGES, "officers.md", "go-live.md", "setup.md", "access-log.md", "ehr.md", "mail.md", "maintenance.md"}
-    typed = (typed | {"ingest.md", "reopen.md"}) - {"../upgrading.md"}
+    typed = (typed | {"ingest.md", "reopen.md", "rehearse.md"}) - {"../upgrading.md"}
 
     assert {path.name for path in FOLDER.iterdir()} == typed | needing
