@@ -49,6 +49,7 @@ from testnet.lifecycle import (
 )
 from testnet.overview import network_overview
 from testnet.pilot.network import complete_pilot
+from testnet.samples import add_samples
 from testnet.tour.process import TOUR_PORTS
 
 _NODES_MAX = 16
@@ -150,6 +151,12 @@ def _parse_names(text: str, count: int | None) -> list[str]:
     is_flag=True,
     help="Create the reference pilot: gateways, an HL7 v2 feed at north, a FHIR EHR at south, and patients of both.",
 )
+@click.option(
+    "--samples",
+    "has_samples",
+    is_flag=True,
+    help="Add what the manual's recipes need, also to an existing network: files, a manufacturer and two studies.",
+)
 @click.option("--no-people", is_flag=True, help="Do not register test people on a new network. It then has no tour.")
 @click.option(
     "--tour-port", type=click.IntRange(1024, 65000), help=f"First of {TOUR_PORTS} ports for the tour.  [any free ones]"
@@ -168,6 +175,7 @@ def up(
     protocol: int | None,
     has_gateways: bool,
     is_pilot: bool,
+    has_samples: bool,
     no_people: bool,
     tour_port: int | None,
     folder: Path,
@@ -203,13 +211,15 @@ def up(
         is_pilot=is_pilot,
         names=names,
     )
-    return _finish_start(cluster, tour_port)
+    return _finish_start(cluster, tour_port, has_samples=has_samples)
 
 
-def _finish_start(cluster: Cluster, tour_port: int | None) -> CommandResult:
+def _finish_start(cluster: Cluster, tour_port: int | None, *, has_samples: bool = False) -> CommandResult:
     complete_pilot(cluster, print_status)
     if supports_tour(cluster):
         open_tour(cluster, print_status, tour_port)
+    if has_samples:
+        add_samples(cluster, print_status)
     return network_overview(cluster, has_just_started=True)
 
 

@@ -55,7 +55,7 @@ from testnet.tour.process import await_tour, start_tour, stop_tour
 _UNCLAIMED_CHARTS_SINCE = 4
 _ADDED_NODE_READY_S = 10.0
 _NAMES = ("north", "south", "east", "west")
-_RESERVED_NAMES = ("cold", "ehr", "gateways", "people", "provider", "relay", "removed", "tour", "wallet")
+_RESERVED_NAMES = ("cold", "ehr", "gateways", "people", "provider", "relay", "removed", "samples", "tour", "wallet")
 
 
 def create_or_start_network(

@@ -16,6 +16,13 @@ CATALOG = f"gtin,name,strength\n{GTIN},Metformin tablets,500 mg\n"
 _PACKS_PER_LOT = 6
 _SHELF_LIFE = timedelta(days=700)
 _REASONS_SINCE = 6
+_MANUFACTURER = -2
+
+
+def vote_for_sample_prefix(actors: NetworkActors) -> None:
+    """Let the manufacturer make the medicine, unless the members have voted for that before."""
+    change = ("prefix", actors.place(_MANUFACTURER).name, _PREFIX)
+    vote_for(actors.cluster, change, lambda proposal: proposal.change.prefix == _PREFIX)
 
 
 class SampleLot:
@@ -24,7 +31,7 @@ class SampleLot:
     def __init__(self, actors: NetworkActors) -> None:
         self._actors = actors
         self._expiry = datetime.now(UTC).date() + _SHELF_LIFE
-        self.manufacturer = actors.place(-2)
+        self.manufacturer = actors.place(_MANUFACTURER)
         self.pharmacy = actors.place(0)
         self.number = f"L{secrets.randbelow(1_000_000):06}"
         self.serials = [f"{self.number}{position:02}" for position in range(1, _PACKS_PER_LOT + 1)]
@@ -37,8 +44,7 @@ class SampleLot:
     def deliver(self) -> None:
         """Make the packs, and bring them to the pharmacy."""
         actors = self._actors
-        change = ("prefix", self.manufacturer.name, _PREFIX)
-        vote_for(actors.cluster, change, lambda proposal: proposal.change.prefix == _PREFIX)
+        vote_for_sample_prefix(actors)
         packs = ("--gtin", GTIN, *(f"--serial={serial}" for serial in self.serials))
         lot = ("--lot", self.number, "--expiry", self._expiry.isoformat())
         actors.run(self.manufacturer, "product", "commission", *packs, *lot)

@@ -10,6 +10,8 @@ from typing import NamedTuple
 
 from caretrace.answers.study import StudyPage
 from caretrace.client.http import Json
+from caretrace.client.wallet import Wallet
+from caretrace.keys.private_file import write_private
 from caretrace.protocol.study import EXPORT_ACTION, name_export
 from testnet.actors import NetworkActors, Persona
 from testnet.cluster import Cluster
@@ -75,6 +77,20 @@ class SampleStudies:
         terms = ["--permission", "HMB", "--category", "laboratory", "--until", "300d", "--protocol", str(protocol)]
         terms += [f"--modifier={modifier}" for modifier in study.modifiers]
         return str(self._actors.run_as(study.researcher, "study", "register", *terms)["study"])
+
+    def copy_researchers_key(self, study: SampleStudy, folder: Path) -> None:
+        """Let another wallet act for a study's researcher.
+
+        Raises:
+            CareTraceError: somebody else has that name there.
+        """
+        name = study.researcher.key
+        wallet = Wallet(folder)
+        if wallet.knows(name) and wallet.did_of(name) == self._actors.did(study.researcher):
+            return
+        wallet.require_free(name)
+        wallet.make_folder()
+        write_private(wallet.path_of(name), self._actors.key_file(study.researcher).path.read_bytes(), replace=False)
 
     def _appoint_board(self) -> None:
         actors = self._actors

@@ -105,7 +105,7 @@ class MutationRun:
 
     def pytest_sessionstart(self) -> None:
         """Any failing example will do, and the search for the smallest takes seconds."""
-        from hypothesis import Phase, settings  # noqa: PLC0415 - pytest must import its plugins first.
+        from hypothesis import Phase, settings
 
         settings.register_profile("mutants", settings.default, phases=[Phase.explicit, Phase.generate])
         settings.load_profile("mutants")

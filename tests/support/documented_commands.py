@@ -18,7 +18,8 @@ from pathlib import Path
 from textwrap import dedent
 from typing import Any
 
-from tests.support.running_network import COMMAND_TIMEOUT_S
+from tests.support.forks import start_fork
+from tests.support.running_network import COMMAND_TIMEOUT_S, RunningNetwork
 
 # Commands stand in blocks without a word after the fence; a file that they use, in one with its name: ```json made.json
 BLOCK = re.compile(r"^( *)```([^\n]*)\n(.*?)^\1```$", re.MULTILINE | re.DOTALL)
@@ -90,6 +91,24 @@ def read_screen(screen: int) -> str:
     rows = re.sub(r"\x1b\[[\d;]*[A-Za-z]", "", printed.decode()).rstrip().split("\r\n")
     # Progress overwrites its own line.
     return "".join(row.rpartition("\r")[2].rstrip() + "\n" for row in rows if printed)
+
+
+def newcomers_variables(network: RunningNetwork) -> dict[str, str]:
+    """A newcomer has exported nothing."""
+    return {name: value for name, value in network.environment.items() if name not in ("CARETRACE_TESTNET", "COLUMNS")}
+
+
+def type_in_a_terminal(network: RunningNetwork, command: str) -> subprocess.CompletedProcess[str]:
+    """Run a ``caretrace`` command beside the network's folder, and wait until all nodes have its blocks."""
+    screen, descriptor = open_terminal()
+    with os.fdopen(descriptor, "wb") as terminal:
+        arguments = shlex.split(command)[1:]
+        variables = newcomers_variables(network)
+        fork = start_fork(network.program, arguments, network.folder.parent, variables, [terminal] * 3)
+    shown = read_screen(screen)
+    exit_code = fork.wait(COMMAND_TIMEOUT_S)
+    network.settle()
+    return subprocess.CompletedProcess(command, exit_code, shown)
 
 
 @dataclass

@@ -28,11 +28,12 @@ from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.goods import submit_goods_operation
 from caretrace.client.http import Json
 from caretrace.client.lookup import call_operation, find_did, resolve_id_prefix
+from caretrace.client.names import choose_only, is_same_name
 from caretrace.client.session import Session
 from caretrace.client.times import datetime_from_ms
 from caretrace.client.writing import await_commit
 from caretrace.operations import product as operations
-from caretrace.protocol.ids import IdKind
+from caretrace.protocol.ids import IdKind, kind_of_id
 from caretrace.protocol.product import Ending, Finding, Reason
 from cli.command import CliCommand, CommandResult, render_result
 from cli.commands.product.implant_entries import list_entries, note_if_unnamed
@@ -165,18 +166,34 @@ def _remove_from_stock(session: Session, name: str, request: Json, holding: str 
         raise
 
 
+def _find_shipment(session: Session, typed: str) -> str:
+    """Return the id of a shipment for its beginning, or for a document of one that is on its way."""
+    if kind_of_id(typed.strip().lower()) is not IdKind.HOLDING:
+        listed, _ = call_operation(session, operations.SHIPMENTS, operations.ShipmentsQuestion(in_transit=True))
+        documented = {
+            each.shipment: f"from {each.from_} to {each.to}"
+            for each in listed.shipments
+            if each.until and any(is_same_name(document, typed) for document in each.documents)
+        }
+        if found := choose_only(typed, "shipments", documented):
+            # Its sender has chosen the document's number, so the receiver must see who that is.
+            session.feedback.note(f"{typed} is the shipment {documented[found]}")
+            return found
+    return resolve_id_prefix(session, IdKind.HOLDING, typed)
+
+
 @click.command("receive", cls=CliCommand, example="caretrace product receive h-mfrgg --node wholesaler")
 @click.argument("shipment", metavar="SHIPMENT")
 @click.option("--refuse", is_flag=True, help="Send the shipment back.")
 @goods_options
 @with_transaction_session
 def receive_shipment(session: Session, shipment: str, refuse: bool, goods: dict[str, Any]) -> CommandResult:
-    """Accept a shipment to this member. product shipments lists them.
+    """Accept a shipment to this member, by its id or its document. product shipments lists them.
 
     If only a part of it has arrived, name these packs and containers. The rest stays on its way, and --refuse sends it
     back.
     """
-    found = resolve_id_prefix(session, IdKind.HOLDING, shipment)
+    found = _find_shipment(session, shipment)
     part = _if_any(goods)
     if refuse and part:
         raise usage_error("--refuse sends back everything that is still on its way", "--refuse without packs")
@@ -197,7 +214,7 @@ def cancel_shipment(session: Session, shipment: str, goods: dict[str, Any]) -> C
     return run_operation(
         session,
         "cancel",
-        _if_any(goods) | {"shipment": resolve_id_prefix(session, IdKind.HOLDING, shipment)},
+        _if_any(goods) | {"shipment": _find_shipment(session, shipment)},
         "shipment",
     )
 
@@ -211,9 +228,7 @@ def report_shipment_lost(session: Session, shipment: str) -> CommandResult:
     All its packs that are still on their way go into quarantine. For single packs, use product quarantine --reason
     missing.
     """
-    return run_operation(
-        session, "lost", {"shipment": resolve_id_prefix(session, IdKind.HOLDING, shipment)}, "shipment"
-    )
+    return run_operation(session, "lost", {"shipment": _find_shipment(session, shipment)}, "shipment")
 
 
 def _if_any(goods: dict[str, Any]) -> dict[str, Any]:

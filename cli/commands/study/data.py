@@ -13,6 +13,7 @@ from caretrace.answers.study import ResultRecipients, StudyResult
 from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
 from caretrace.client.http import from_hex
 from caretrace.client.lookup import call_operation, fetch_person, find_did, iter_list_entries, resolve_id_prefix
+from caretrace.client.names import find_own_study
 from caretrace.client.proven_state import reporting_decryption_errors
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
@@ -130,6 +131,8 @@ def list_participant_pseudonyms(session: Session, study_id: str, who: str | None
 def export_data(session: Session, study_id: str, out: Path, only_withdrawals: bool, who: str | None) -> CommandResult:
     """Fetch the study's data set as CSV and NDJSON, without names. It needs protocol version 4.
 
+    STUDY is its id, or its title.
+
     Each participant gets one entry in their trail. Run the command again to continue after an interruption, or to bring
     the folder up to date. The tables change only when all hospitals have answered. withdrawn.csv lists everybody who
     has left since any export of the study.
@@ -139,8 +142,9 @@ def export_data(session: Session, study_id: str, out: Path, only_withdrawals: bo
     """
     from caretrace.client.study_export import export_study_dataset
 
-    found = resolve_id_prefix(session, IdKind.STUDY, study_id)
-    export = export_study_dataset(session, session.only_key(who), found, out, only_withdrawals=only_withdrawals)
+    key = session.only_key(who)
+    found = find_own_study(session, study_id, key)
+    export = export_study_dataset(session, key, found, out, only_withdrawals=only_withdrawals)
     fields = export.manifest
     shown = ("study", "permitting", "patients", "records", "withdrawn_now")
     gaps = [*map(printable, export.gaps)]
