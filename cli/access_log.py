@@ -73,6 +73,7 @@ from node.hospital.access_log.entries import (
     group_by_person_and_day,
     is_patient_data_access,
     is_refused_opening,
+    stated_employer,
     to_access_item,
     verify_log_pages,
 )
@@ -633,7 +634,7 @@ def _employer(access_event: _AccessEvent) -> str | None:
     """Return the actor's member, for the entries that a hospital also logs about the staff of others."""
     if isinstance(access_event, RepeatLook):
         return access_event.actor_member
-    return access_event.purpose if _is_refused_opening(access_event) else None
+    return stated_employer(msgspec.structs.asdict(access_event)) if isinstance(access_event, EhrLook) else None
 
 
 def _purpose(access_event: _AccessEvent) -> str | None:

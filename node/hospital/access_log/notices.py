@@ -12,7 +12,9 @@ from caretrace.protocol.access import AccessServed
 from caretrace.protocol.block import single_events
 from node.hospital.access_log.checkpoints import AccessLog
 from node.hospital.access_log.entries import (
+    AS_STAFF_OF,
     MISFILED_READ,
+    MISFILED_RECORD,
     OFFICES_SOURCE,
     OPEN_BLOCKED,
     OPEN_WITHOUT_ACCESS,
@@ -80,7 +82,6 @@ class PatientNoticeLogger:
     def _reads(self, record: bytes) -> Iterator[tuple[Line, str]]:
         """Yield an entry for each time that a record was served, with the reader's role."""
         ledger = self._context.ledger
-        what = "record, while it was in another file"
         after = ledger.history_from + 1 if ledger.history_from > 1 else 0
         for _, _, time_ms, outcome in trail_outcomes(ledger, record, ledger.head.height, after=after):
             for event in single_events(outcome):
@@ -88,9 +89,11 @@ class PatientNoticeLogger:
                     reader = PEOPLE.get(ledger.state, event.requester)
                     name = "a user of that file"
                     role = ""
+                    what = MISFILED_RECORD
                     if isinstance(reader, Practitioner):
                         name = self._staff.name_of(event.requester, event.member) or f"staff of {event.member}"
                         role = reader.role
+                        what += AS_STAFF_OF + event.member
                     yield _line(time_ms, encode_did(event.requester), name, MISFILED_READ, what, event.purpose), role
 
     def _add(self, patient: bytes, entries: Sequence[tuple[Line, str]]) -> None:

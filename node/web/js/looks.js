@@ -36,7 +36,11 @@ export function withMarks(lines) {
 export const isRefusedOpening = ({ action, source }) => ['open-blocked', 'open-without-access'].includes(action) && Boolean(source?.endsWith('caretrace-offices'));
 
 /** The hospital of the person in a line of a hospital's own log. */
-export const employerOf = (line) => (isRefusedOpening(line) ? line.purpose : line.member);
+export function employerOf(line) {
+  if (isRefusedOpening(line)) return line.purpose;
+  const isMisfiled = line.action === 'read-misfiled' && line.source?.endsWith('caretrace-offices');
+  return (isMisfiled && line.what?.split(', as staff of ')[1]) || line.member;
+}
 
 /** The reader's hospital and the patient's both log a refused opening. Keep that of the reader's, which answers a complaint. */
 export function withoutEchoes(lines) {

@@ -168,8 +168,8 @@ export function inWords(text, source) {
 }
 
 /** Who has a line in a hospital's own system, as `Names.person` says it for somebody with a key. */
-export function staffMember(names, { member, actor, actor_name: name, actor_role: role, source, action, purpose }) {
-  const hospital = names.hospital(employerOf({ member, action, source, purpose }));
+export function staffMember(names, { member, actor, actor_name: name, actor_role: role, source, action, purpose, what }) {
+  const hospital = names.hospital(employerOf({ member, action, source, purpose, what }));
   const roleKey = `role.${role?.toLowerCase()}`;
   const known = hasWords(roleKey) ? words(roleKey) : inWords(role, source);
   // `caretrace web` has no login, and notes this word instead of a name.

@@ -178,6 +178,21 @@ def test_an_export_that_lacks_unlisted_records_ends_as_refused(desk: Desk, cause
     assert desk(f"{export} --category laboratory", exit_code=4)["incomplete"]
 
 
+def test_a_misfiled_read_names_the_readers_hospital_and_not_the_one_that_reports_it(desk: Desk) -> None:
+    desk.new_patient("olga")
+    desk.new_patient("zoe")
+    (letter := desk.network.folder / "letter.txt").write_text("Dear Zoe")
+    record = desk(f"record add {letter} --patient olga")["record"]
+    desk.network.ask("practitioner", "enrol", "sven", "--role", "physician", "--node", "south")
+    desk("consent grant --patient olga --to sven --purpose TREAT")
+    desk.network.ask(*f"record get {record} --as sven --purpose TREAT --out {letter}.read --node south".split())
+
+    desk(f"record withdraw {record} --wrong-patient --right-patient zoe")
+
+    looks = desk.network.run("audit", "patient", "zoe", "--looks", "--prove", "--node", "north").stdout
+    assert "physician south read a record of yours while it was in another file" in " ".join(looks.split())
+
+
 def test_the_right_patient_sees_who_has_read_a_misfiled_pdf(desk: Desk) -> None:
     desk.new_patient("ingrid")
     desk.new_patient("tomasz")

@@ -225,6 +225,13 @@ test('a refused opening that two hospitals have logged is one row, and only a bl
   assert.match(rows[1].wording, /Had no access, and saw no record East Hospital, physician/);
 });
 
+test('a read in a wrong chart names the reader\'s hospital, not the one that reports it', async () => {
+  const what = 'record, while it was in another file, as staff of east';
+  const read = { ...LINE, origin: 'ehr', source: 'caretrace-offices', action: 'read-misfiled', outcome: 'ok', what, line: 'a', seal: null };
+  const [row] = (await page('seen', { ...own, '/v1/status': status, ...listing(read) })).all('article');
+  assert.match(row.wording, /East Hospital, physician/);
+});
+
 test('a refused opening that the ledger has as a refused read is one row', async () => {
   const read = { ...LINE, origin: 'ledger', member: 'south', action: 'read', state: 'denied', code: 'consent.denied', outcome: 'refused' };
   const notice = { ...LINE, origin: 'ehr', source: 'caretrace-offices', action: 'open-without-access', outcome: 'failed', purpose: 'south', line: 'a', seal: null };
