@@ -80,8 +80,11 @@ def run_diagnostics(session: Session, bundle: Path | None) -> CommandResult:
     rows = [
         [labels.get(each.subject, each.subject), ColouredVerdict(each.state), each.detail, each.try_this]
         for each in findings
+        if each.state != "good" or not is_brief()
     ]
-    text = format_table(["", "", "FOUND", "TRY"], rows, "nothing was checked")
+    text = format_table(["", "", "FOUND", "TRY"], rows, "" if findings else "nothing was checked")
+    if len(rows) < len(findings):
+        text = f"{text}\n\n--verbose also shows what is good.".lstrip("\n")
     fields = {
         "home": str(home.path),
         "well": is_well,

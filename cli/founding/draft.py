@@ -29,7 +29,7 @@ from caretrace.protocol.genesis import (
 from caretrace.protocol.signatures import SignatureError, sign, verify_signature
 from caretrace.protocol.versions import LIMITS_OF_OLDER_PROGRAMS, OLDER_FOUNDING, RELEASED, versions_of_first_vote
 from cli.command import read_file_bounded
-from cli.layout import format_fields
+from cli.layout import format_fields, is_brief
 from node.settings.membership import MemberCard
 
 
@@ -222,7 +222,11 @@ def format_draft_summary(draft: GenesisDraft) -> str:
         lines.append(f"Your key signs this, and votes for protocol version {RELEASED} once the nodes run.")
     elif body.version != RELEASED:
         lines.append(f"It begins with protocol version {body.version}.")
-    lines += [limits for version, limits in LIMITS_OF_OLDER_PROGRAMS.items() if version in versions]
+    limits = [words for version, words in LIMITS_OF_OLDER_PROGRAMS.items() if version in versions]
+    # A new network has older programs only if its founders have asked for them.
+    if limits and is_brief() and body.version != OLDER_FOUNDING:
+        limits = ["Programs of earlier releases lack some of its features: see docs/compatibility.md."]
+    lines += limits
     return "\n".join(lines)
 
 

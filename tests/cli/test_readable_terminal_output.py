@@ -244,6 +244,14 @@ def test_a_check_names_the_provision_that_a_consent_shows(network: Operated) -> 
     assert "but 1: deny" in network.run("consent", "show", consent, "--node", "north").stdout
 
 
+def test_doctor_lists_only_what_is_wrong_and_a_pipe_gets_every_check(shared: Operated) -> None:
+    screen = on_screen(shared, "doctor --node north")
+    piped = shared.run("doctor", "--node", "north").stdout
+
+    assert screen.endswith("--verbose also shows what is good.\n")
+    assert (screen.count(" good "), " good " in piped) == (0, True)
+
+
 def test_a_number_is_shown_as_it_was_typed(shared: Operated) -> None:
     for line in ("name 4799 --family Lind --born 3.2.1950", "find 4799", "searches", "forget 4799"):
         screen = on_screen(shared, f"patient {line} --node north")

@@ -5,7 +5,6 @@
 
 import time
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import Any
 
 import click
@@ -25,7 +24,15 @@ from caretrace.operations.access import ACCESSES, LOGIN_PROOF, PERMIT, AccessesQ
 from caretrace.operations.emergency import EMERGENCY, OneEmergency
 from caretrace.protocol.ids import IdKind
 from cli.command import CommandGroup, CommandResult
-from cli.layout import format_field_name, format_fields, format_purpose, format_refusal, format_table, short_id
+from cli.layout import (
+    format_field_name,
+    format_fields,
+    format_purpose,
+    format_refusal,
+    format_table,
+    is_brief,
+    short_id,
+)
 from cli.local_time import format_time_cell, format_zone_for_heading, hospital_zone
 from cli.lookup import format_entry_actor, format_hospital_contacts
 from cli.options import normalise_id_or_member_name, scoped_to_member, with_read_only_session, with_signing_session
@@ -139,7 +146,7 @@ def list_accesses(
     listed = listed.listing(
         rows, f"Found {format_count(sum(each.count for each in page.accesses), 'request')} to read."
     )
-    return replace(listed, text=text + format_hospital_contacts(lines))
+    return listed if is_brief() else listed.followed_by(format_hospital_contacts(lines))
 
 
 def _describe_matched_charts(session: Session, chart: str) -> list[str]:

@@ -156,11 +156,12 @@ def _describe_restored_home(folder: Path, chosen: str, restored: RestoredHome, p
         "next": next_steps,
     }
     words = (
-        f"{_describe_unlisted_losses(chosen)}\n"
-        "This copy must not run beside the original node.\n"
-        f"Start it: {next_steps['start']}\nIt is non-voting until its organisation appoints new keys: "
-        f"{rekey}\nThen restart it.\n"
-        "Or run this command again with --organisation-key, which does all that, or says why it cannot."
+        f"{_describe_unlisted_losses(chosen)}\n\n"
+        "This copy must not run beside the original node, and cannot vote until it has new keys. "
+        "To finish, run this command again with --organisation-key. "
+        "Or start the node, appoint the keys, and restart it:\n"
+        f"  {next_steps['start']}\n"
+        f"  {rekey}"
     )
     missing = restored.missing
     if missing:

@@ -106,7 +106,9 @@ def test_all_founders_see_the_same_six_words_and_get_the_same_genesis(call: Call
     assert (others, len(first.partition(":")[2].split())) == ([first, first], 6)
 
 
-def test_founders_see_the_limits_of_each_version_that_they_vote_for(call: Call) -> None:
+def test_founders_see_the_limits_of_each_version_that_they_vote_for_but_a_terminal_only_for_older_programs(
+    call: Call, monkeypatch: pytest.MonkeyPatch
+) -> None:
     cards = [each.card for each in call.homes.values()]
 
     def shown(first: int) -> list[int]:
@@ -114,6 +116,8 @@ def test_founders_see_the_limits_of_each_version_that_they_vote_for(call: Call) 
         return [version for version, limits in LIMITS_OF_OLDER_PROGRAMS.items() if limits in summary]
 
     assert (shown(OLDER_FOUNDING), shown(FOUNDING), shown(RELEASED)) == ([6, 7], [7], [])
+    monkeypatch.setattr("cli.founding.draft.is_brief", lambda: True)
+    assert (shown(OLDER_FOUNDING), shown(FOUNDING)) == ([6, 7], [])
 
 
 def test_an_invitation_survives_a_mail_program_but_no_typing_error() -> None:
