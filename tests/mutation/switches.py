@@ -59,7 +59,9 @@ def _call(method: str, *arguments) -> ast.Call:
 
 
 def _is_empty_literal(node: ast.expr) -> bool:
-    """A default, as in ``names or []``, is no condition."""
+    """A default, as in ``names or []`` and ``names or UNSET``, is no condition."""
+    if isinstance(node, ast.Name):
+        return node.id == "UNSET"
     try:
         return not ast.literal_eval(node)
     except (ValueError, TypeError):

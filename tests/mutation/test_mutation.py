@@ -55,8 +55,9 @@ def test_a_check_can_be_left_out():
     assert rule(-1, "passed") == "passed"
 
 
-def test_an_empty_default_is_no_condition():
-    _, board = mutants_of("return a or {}")
+@pytest.mark.parametrize("default", ["{}", "UNSET"])
+def test_an_empty_default_is_no_condition(default):
+    _, board = mutants_of(f"return a or {default}")
 
     assert [each.name for each in board.mutants] == ["rule: `a` is never true"]
 

@@ -16,6 +16,7 @@ from functools import cache
 from typing import Any
 
 from msgspec.structs import replace
+from nacl.signing import SigningKey
 
 from caretrace.protocol.codec import Value, encode
 from caretrace.protocol.codes import DELEGATED
@@ -23,7 +24,7 @@ from caretrace.protocol.consent import Period, Provision
 from caretrace.protocol.declaring import DECLARED, Writes
 from caretrace.protocol.erasure_certificate import HOLDERS, Holder, HoldersEntry
 from caretrace.protocol.genesis import Parameters
-from caretrace.protocol.study import SealedChoice, StudyTerms, add_participation_clause
+from caretrace.protocol.study import SealedChoice, StudyTerms, Ticket, add_participation_clause, ticket_preimage
 from node.ledger.contracts import emergency as emergencies
 from node.ledger.contracts import entries, signers
 from node.ledger.contracts import study as studies
@@ -63,6 +64,7 @@ def named(name: str) -> bytes:
 PIA, SAM, BEN, EVA, REN, NOBODY = map(named, ("pia", "sam", "ben", "eva", "ren", "nobody"))
 RECORD, GRANT, EXCLUSION, TEAM, CASE, STUDY = map(named, ("record", "grant", "exclusion", "team", "case", "study"))
 OTHER = named("other")
+_CHAIN = named("chain")
 TAG = b"t" * 16
 LABORATORY = RecordFacts(categories=("laboratory",), labels=(), days=(2020_06_15, 2020_06_15))
 """What the holder of ``RECORD`` knows."""
@@ -104,7 +106,7 @@ def execute(state: Writes, arguments: Value, *keys: bytes, payer: str = "north",
         time_ms=NOW_MS,
         parameters=Parameters(**parameters),
         validators=entries.load_validators(state),
-        chain_id=named("chain"),
+        chain_id=_CHAIN,
         version=version_in_force(state),
     )
     changes = execute_contract_rule(context, state)
@@ -420,6 +422,18 @@ def encrypted_rule(*withdrawals_ms: int, **changes: Any) -> Fact:
         choice = studies.EncryptedResearchChoiceEntry(SealedChoice(OTHER, b"", (), ()), time_ms)
         writes |= studies.CHOICES.put(choice, PIA, number)
     return writes
+
+
+def ticket(of_version: int = 1, signer: str = "north") -> Ticket:
+    """A ticket for Pia's first encrypted rule."""
+    preimage = ticket_preimage(_CHAIN, STUDY, of_version, PIA, 0)
+    return Ticket((), SigningKey(service(signer).seed).sign(preimage).signature)
+
+
+def admitted(*, version: int = 1, revision: int = 0) -> Fact:
+    """The ledger has accepted a ticket for Pia's encrypted rule."""
+    ticket = studies.AcceptedParticipationTicket(version=version, revision=revision, time_ms=THEN_MS)
+    return studies.ADMISSIONS.put(ticket, STUDY, PIA)
 
 
 _NETWORK = _with(

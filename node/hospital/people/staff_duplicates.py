@@ -49,7 +49,7 @@ def find_possible_duplicates(staff: Sequence[StaffIdentity]) -> dict[tuple[bytes
 
     found = defaultdict[tuple[bytes, bytes], list[Reason]](list)
     for first, second, reason in _candidates(staff):
-        if first not in by_did or second not in by_did:
+        if second not in by_did:  # Mapped from somebody who has moved away.
             continue
         newer, older = sorted((person_of(first), person_of(second)), key=lambda person: place[person[0].did])
         is_decided = newer[0] is older[0] or any(other.did in each.different for each in newer for other in older)

@@ -31,6 +31,7 @@ def pairs(people):
 CASES = {
     "a name in another form": ([staff("b", "EX, Éric"), staff("a", "Dr. Eric Ex")], {"ba": ["name"]}),
     "other names": ([staff("b", "Eric Ex"), staff("a", "Erica Ex")], {}),
+    "names that are only a title": ([staff("b", "DR"), staff("a", "Dr")], {"ba": ["name"]}),
     "no names": ([staff("b"), staff("a")], {}),
     "all reasons": (
         [staff("b", "Eric", "17", mapped="a"), staff("a", "Eric", "17")],
@@ -39,6 +40,12 @@ CASES = {
     "mapped from somebody who has moved away": ([staff("b", mapped="x")], {}),
     "linked": ([staff("b", "Eric", linked="a"), staff("a", "Eric", linked="b")], {}),
     "linked in one direction": ([staff("b", "Eric", linked="a"), staff("a", "Eric")], {"ba": ["name"]}),
+    "linked with somebody who has moved away": ([staff("b", "Eric", linked="x"), staff("a", "Eric")], {"ba": ["name"]}),
+    "only the older names the newer": ([staff("b", "Eric"), staff("a", "Eric", linked="b")], {"ba": ["name"]}),
+    "declared different from one of two linked ones": (
+        [staff("c", "Eric", different="a"), staff("b", "Eric", linked="a"), staff("a", "Eric", linked="b")],
+        {},
+    ),
     "declared different": ([staff("b", "Eric", different="a"), staff("a", "Eric", different="b")], {}),
     "one is revoked": ([staff("b", "Eric"), staff("a", "Eric", revoked=True)], {"ba": ["name"]}),
     "both are revoked": ([staff("b", "Eric", revoked=True), staff("a", "Eric", revoked=True)], {}),

@@ -22,6 +22,7 @@ from node.ledger.contracts.consent import (
     REQUESTS,
     PendingConsentRequest,
     check_delegate_respects_exclusions,
+    check_excludes_no_other_guardian,
     is_chart_closed_by_patient,
 )
 from node.ledger.contracts.export_list import EXPORTS
@@ -208,6 +209,15 @@ def guardian(did, **changes):
 )
 def test_a_guardian_excludes_no_other_guardian(facts, excluded, code):
     assert code_of(given(*facts), Exclude(deny(practitioners=(excluded,)), emergency=False, patient=PIA), SAM) == code
+
+
+def test_a_guardians_exclusion_in_his_own_chart_may_name_anybody():
+    state = given(guardian(SAM), guardian(EVA))
+    own = Exclude(deny(practitioners=(EVA,)), emergency=False)
+
+    check_excludes_no_other_guardian(own, SAM, state, NOW_S)
+
+    assert code_of(state, own, SAM) == "ok"
 
 
 FORMER_GUARDIAN = FORMER_GUARDIANS.put(("east", "west"), PIA, SAM)

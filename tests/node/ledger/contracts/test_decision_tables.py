@@ -147,6 +147,11 @@ def other_label(*keys):
             UNDER_TWO_KEYS,
             "excluded",
         ),
+        "a widened denial's exception lifts no other denial": (
+            [granting(permit(deny(tags=(TAG,)), deny(permit(), tags=other_label(1))))],
+            UNDER_TWO_KEYS,
+            "narrowed",
+        ),
         "the ledger's grant has limits": ([granting(permit(), uses=1)], LABORATORY, "granted"),
         "another grant has no limits": (
             [granting(permit(NO_LABORATORY_IN_JUNE)), granting(permit(), OTHER)],

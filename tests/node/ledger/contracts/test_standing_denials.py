@@ -174,6 +174,14 @@ COPY = grant(WITH_EXCEPTION, delegate=SAM, dated="2020")
         "another exclusion was ended": ([REVOKED, lift(root=NO_LABORATORY)], True),
         "a new consent lifts nothing": ([REVOKED, grant(for_south(), OTHER)], True),
         "an ended exclusion is no exception": ([lift()], False),
+        "lifted without the start that it shares with its consent": (
+            [
+                grant(for_south(replace(NO_LABORATORY, period=since(100)), period=since(100)), ended_ms=REVOKED_MS),
+                lift(),
+            ],
+            False,
+        ),
+        "an imported consent is no copy": ([grant(WITH_EXCEPTION, dated="2020")], True),
         "a copy whose original was lifted": ([ACTIVATED_BY_SAM, LIFTED_ORIGINAL, COPY], False),
         "a copy whose original was not": ([ACTIVATED_BY_SAM, ORIGINAL, COPY], True),
         "a copy without an original": ([ACTIVATED_BY_SAM, COPY], True),

@@ -123,6 +123,7 @@ def test_a_consent_is_dormant_if_none_of_its_recipients_can_use_it(facts, reason
         "from the block of the move": ([grant(FOR_BEN, time_ms=THEN_MS + 1)], [BEN], True),
         "from after the move": ([grant(FOR_BEN, time_ms=THEN_MS + 2)], [], False),
         "she has followed him": ([grant(FOR_BEN), FOLLOWED.put(1, PIA, BEN)], [], False),
+        "under protocol version 3": ([grant(FOR_BEN), version(3)], [BEN], True),
         "before protocol version 3": ([grant(FOR_BEN), version(2)], [], False),
         "a revoked consent": ([grant(FOR_BEN, ended_ms=THEN_MS)], [], False),
         "in its last second": ([grant(permit(practitioners=(BEN,), period=until(NOW_S)))], [BEN], True),
