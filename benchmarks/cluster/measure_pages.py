@@ -14,6 +14,7 @@ from typing import Any
 
 from tests.support.browser import Browser, browsing
 from tests.support.running_network import RunningNetwork, running_network, until
+from tests.support.share_page import choose_hospital
 
 RESULTS = 31
 TIMES = 5
@@ -110,8 +111,9 @@ def let_somebody_in(phone: Browser, page: str) -> float:
     """Return the time from the tap to a consent whose receipt the page has verified."""
     phone.open(page + "#allowed")
     phone.press("#let-in")
-    phone.press(".choice", "East Hospital")
-    return float(phone.run_until_done(PRESS, "#grant > button", "#said", "Done"))
+    choose_hospital(phone, "East Hospital")
+    phone.press("#next")
+    return float(phone.run_until_done(PRESS, "#share-now", "#said", "Done"))
 
 
 def read_results(phone: Browser, page: str) -> float:

@@ -15,6 +15,7 @@ from tests.support.fixtures.pages_in_a_browser_fixtures import check
 from tests.support.fixtures.pages_when_things_go_wrong_fixtures import sign_in
 from tests.support.fixtures.staff_pages_fixtures import staff_pages
 from tests.support.running_network import running_network, until
+from tests.support.share_page import choose_hospital, share_now
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 NORTH = ("--node", "north")
@@ -96,8 +97,8 @@ def share_and_take_back(town, phone):
     phone.press(".extend")
     phone.see("#said", "now cover")
     phone.run("location.hash = '#let-in'")
-    phone.press("[name=who][value=east]")
-    phone.press("#grant > button")
+    choose_hospital(phone, "East Hospital")
+    share_now(phone)
     phone.see("main[data-page=allowed] #said")
     assert consents_at_south(town) == ["active", "active"]
     assert "Only for your records" not in phone.see("[data-consent]", "North Hospital and South Hospital")

@@ -113,7 +113,8 @@ def test_her_pages_name_a_duplicate_until_the_desk_has_moved_its_records(town, d
         town.settle()
 
         sign_in(phone, town.place("north").web, town, "pia")
-        phone.run("location.hash = '#let-in'")
+        phone.run("location.hash = '#let-in/east'")
+        phone.press("#next")
         phone.see("#other-charts", "another health record of yours")
         phone.run("location.hash = '#seen'")
         phone.press("#checked summary")

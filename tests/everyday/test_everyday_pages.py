@@ -79,24 +79,41 @@ def read_by_specialist(pilot):
 
 
 def share(phone, *choices):
+    """Share with the specialist, and return all that the three steps have said."""
     phone.press("nav a[href='#home']")
     phone.press("#share")
     phone.write("[name=physician]", "Falkner")
+    said = [phone.see("main")]
     phone.press("#by-physician button")
-    phone.see("#preview", "Dr Ida Falkner")
+    phone.see("#grant h1", "Dr Ida Falkner")
     for label in choices:
-        phone.press(".kinds .choice" if label == "Medikamente" else ".choice", label)  # A hint has that word too.
+        if label == "Everything":  # Another choice begins with that word.
+            phone.press("[name=what][value='']")
+        else:
+            phone.press("#grant :is(.choice, button)", label)
+    said.append(phone.see("main"))
     check(phone)
-    phone.press("#grant > button")
+    phone.press("#next")
+    phone.see("#preview")
+    said.append(phone.see("main"))
+    check(phone)
+    phone.press("#share-now")
     phone.see("main[data-page=allowed] #said:not(.wrong)")
+    return " ".join(said)
+
+
+def test_sharing_with_a_named_physician_has_at_most_140_words(phone):
+    said = share(phone)
+
+    assert len(said.split()) <= 140, said
 
 
 @pytest.mark.parametrize(
     ("choices", "read"),
     [
-        (["All my records"], set(TEXTS)),
-        (["the full text of letters and notes"], FACTS | {"letter", "alert", "image"}),
-        (["Their lists of diagnoses, medicines and results are still shared"], FACTS | {"image"}),
+        (["Everything"], set(TEXTS)),
+        (["Everything except genetic results"], FACTS | {"letter", "alert", "image"}),
+        (["Only some kinds", "Tick all except letters"], FACTS | {"image"}),
         (["Only some kinds", "Laboratory results", "Medicines", "A day"], {"result", "medicine"}),
     ],
 )
@@ -159,7 +176,7 @@ def test_the_privacy_officer_finds_the_specialists_read_and_its_basis(pilot, pho
     ],
 )
 def test_she_hides_an_entry_or_a_letter_keeps_her_allergy_and_undoes_it(pilot, phone, section, title, ticked, hidden):
-    share(phone, "All my records")
+    share(phone, "Everything")
     phone.press("nav a", "Records")
     phone.press(f"#chart[aria-busy=false] [data-section={section}] h2")
     phone.press(f"[data-section={section}] button.record", title)
@@ -214,7 +231,7 @@ def test_her_son_at_another_hospital_sees_her_allergy_once_and_no_raw_message(pi
     with browsing() as phone:
         sign_in(phone, pilot.place("south").web, pilot, "tomek")
         phone.press("nav a", "Account")
-        phone.press("main a", "Linked profiles")
+        phone.press("main a", "People I act for")
         phone.press("main a, main button", "Open their page")
         phone.see("main[data-page=home]")
         phone.press("nav a", "Records")
@@ -228,7 +245,7 @@ def test_the_specialist_sees_her_medicines_recall_although_she_hides_a_diagnosis
     notice = ("--name", "Apixaban 5 mg tablets", "--reference", "D-17")
     pilot.ask("product", "dispense", *lot, "--serial", "9001", "--patient", "rosa", "--unverified")
     pilot.ask("product", "recall", "--local", *lot, *notice, "--yes")
-    share(phone, "All my records")
+    share(phone, "Everything")
     phone.press("nav a", "Records")
     phone.press("#chart[aria-busy=false] [data-section=problems] h2")
     phone.press("[data-section=problems] button.record", "Essential hypertension")

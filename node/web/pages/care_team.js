@@ -4,10 +4,9 @@ import { commit, event } from '../js/ledger.js';
 import { getAccesses, getAll } from '../js/node.js';
 import { words } from '../words/words.js';
 import { codeField } from './codes.js';
-import { findPractitioner } from './let_in.js';
 import { isStanding } from './names.js';
 import { naming } from './naming.js';
-import { physicianSearch } from './physicians.js';
+import { findPractitioner, physicianSearch } from './physicians.js';
 import { peopleOf, sentence, terms } from './provisions.js';
 import { doing, h, lead, nothing, say, several, summary, sure } from './view.js';
 

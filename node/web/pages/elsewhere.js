@@ -1,4 +1,4 @@
-// My records at other hospitals: ask for a code, type it, and extend earlier consents.
+// Records at other hospitals: ask for a code, type it, and extend earlier consents.
 import { copyConsents, ownCharts } from '../js/account.js';
 import { get, post } from '../js/node.js';
 import { words } from '../words/words.js';

@@ -1,9 +1,41 @@
-// The part of a form with which a patient finds a physician by name.
-import { post } from '../js/node.js';
+// How a patient finds a physician: by name, or by the code that they gave her.
+import { encodeDid, parseDid } from '../js/bytes.js';
+import { Trouble } from '../js/errors.js';
+import { get, post } from '../js/node.js';
 import { words } from '../words/words.js';
 import { plainField } from './search.js';
 import { html } from './template.js';
 import { doing, h, present, say } from './view.js';
+
+/**
+ * The practitioner whose code somebody gave.
+ * @param {any} me
+ * @param {string} code
+ * @returns {Promise<string>}
+ */
+export async function findPractitioner(me, code) {
+  const did = encodeDid(parseDid(code));
+  const { kind } = await get(me, `/v1/people/${did}`).catch((error) => {
+    if (error.status === 403 || error.status === 404) return {}; // A patient, or nobody.
+    throw error;
+  });
+  if (kind !== 'practitioner') throw new Trouble('identity.not_practitioner', 'a consent for them would let nobody read');
+  return did;
+}
+
+/**
+ * The physicians with a name, and a sentence about the `outcome`. One is the `only` match if no other can be missing.
+ * @param {any} here
+ * @param {string} name
+ */
+export async function findPhysicians({ me, names }, name) {
+  /** @type {{ physicians: { did: string }[], limit_reached: boolean }} */
+  const { physicians, limit_reached: isLimitReached } = await post(me, '/v1/practitioners/find', { name });
+  const dids = physicians.map(({ did }) => did);
+  await names.look(dids);
+  const outcome = isLimitReached ? words('byName.limit') : words(dids.length ? 'byName.found' : 'byName.nobody', { count: dids.length });
+  return { dids, only: dids.length === 1 && !isLimitReached ? dids[0] : null, outcome };
+}
 
 /**
  * A field of a larger form, with a button of its own.
@@ -31,28 +63,25 @@ export function withButton(name, label, act, field) {
  * @param {any} here
  * @param {(form: any, did: string) => void} choose
  */
-export function physicianSearch({ me, names }, choose) {
+export function physicianSearch(here, choose) {
+  const { names } = here;
   const found = h('div', { class: 'stack physicians' });
   /** @param {any} form */
   async function search(form) {
     found.replaceChildren();
     const field = form.elements.physician;
-    /** @type {{ physicians: { did: string, name: string, member: string }[], limit_reached: boolean }} */
-    const { physicians, limit_reached: isLimitReached } = await post(me, '/v1/practitioners/find', { name: field.value });
-    await names.look(physicians.map(({ did }) => did));
-    if (physicians.length === 1 && !isLimitReached) {
-      field.value = '';
-      choose(form, physicians[0].did);
-      return;
-    }
+    const { dids, only, outcome } = await findPhysicians(here, field.value);
     /** @param {string} did */
-    const choosing = (did) => doing(() => {
+    function take(did) {
       field.value = '';
       choose(form, did);
-    });
-    found.replaceChildren(...present(physicians.map(({ did, name, member }) => html`<p>
-      <button type="button" class="wide" @click=${choosing(did)}>${words('byName.choose', { name, hospital: names.hospital(member) })}</button></p>`)));
-    say(isLimitReached ? words('byName.limit') : words(physicians.length ? 'byName.found' : 'byName.nobody', { count: physicians.length }));
+    }
+    if (only) return take(only);
+    /** @param {string} did */
+    const labelOf = (did) => words('byName.choose', names.person(did));
+    found.replaceChildren(...present(dids.map((did) => html`<p>
+      <button type="button" class="wide" @click=${doing(() => take(did))}>${labelOf(did)}</button></p>`)));
+    return say(outcome);
   }
   const nameField = plainField('physician', words('byName.name'), { hint: words('byName.hint') });
   /** @param {any} form */

@@ -29,11 +29,14 @@ export async function show(here) {
   ];
 }
 
+/** Whether a patient has chosen people, or the desk, to help her back in. */
+export const hasChosenHelp = ({ recovery }) => recovery?.parties.length > 0 || Boolean(recovery?.desk);
+
 /** A warning that appears if the patient has chosen nobody. The page does not wait for it, and works without a connection. */
 export function warningWithoutHelpers({ me, offers }) {
   const place = h('section', { class: 'card stack no-print', id: 'no-helpers', hidden: true }, h('p', {}, words('recovery.none')),
     h('p', {}, h('a', { class: 'button', href: '#recovery' }, words('recovery.choose'))));
-  if (offers('recovery')) get(me, `/v1/people/${me.did}`).then(({ recovery }) => { place.hidden = recovery?.parties.length > 0 || Boolean(recovery?.desk); }, () => null);
+  if (offers('recovery')) get(me, `/v1/people/${me.did}`).then((person) => { place.hidden = hasChosenHelp(person); }, () => null);
   return place;
 }
 

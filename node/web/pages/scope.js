@@ -9,6 +9,9 @@ export const USUAL = [...WITHOUT_LETTERS, 'note', 'document'];
 /** @type {(purpose: string) => string} What a patient must know before signing, whatever the categories. */
 export const consentNotice = (purpose) => [words('letIn.sensitive'), ...purpose === 'TREAT' ? [words('letIn.contacts')] : []].join(' ');
 
+/** @type {(categories: string[]) => boolean} None means all. */
+export const missesAlerts = (categories) => categories.length > 0 && !categories.includes('document');
+
 export const ALL_KINDS = [...USUAL, 'genetics'];
 
 /**

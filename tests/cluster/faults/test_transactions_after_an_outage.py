@@ -8,6 +8,7 @@ from tests.support.browser import browsing
 from tests.support.fixtures.pages_when_things_go_wrong_fixtures import sign_in
 from tests.support.jumping_clock import clocked_network, let_pass, needs_compiler, set_clock
 from tests.support.running_network import RunningNetwork, until
+from tests.support.share_page import choose_hospital, share_now
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, needs_compiler]
 
@@ -60,9 +61,9 @@ def test_a_delegates_take_back_counts_a_day_later_and_their_grant_is_asked_about
 
         phone.see("#acts")
         phone.press("#let-in")
-        phone.press(".choice", "West Hospital")
+        choose_hospital(phone, "West Hospital")
         phone.connect(is_connected=False)
-        phone.press("#grant > button")
+        share_now(phone)
         phone.see("#waiting", "Not yet in force")
         phone.leave()
         phone.connect(is_connected=True)

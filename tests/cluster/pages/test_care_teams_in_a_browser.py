@@ -9,6 +9,7 @@ from tests.support.fixtures.delegates_in_a_browser_fixtures import NOT_CLOSE, re
 from tests.support.fixtures.pages_in_a_browser_fixtures import check
 from tests.support.running_network import RunningNetwork
 from tests.support.second_chart import add_second_chart
+from tests.support.share_page import share_now
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -37,7 +38,7 @@ def test_a_care_team_reads_what_the_patient_allows_until_somebody_is_taken_out(n
         phone.press("[data-changes=new] .main")
         phone.see("#said", "Your team is there")
         check(phone)
-        phone.press("#grant > button")
+        share_now(phone)
         phone.see("h1", "Your care team (A physician at South Hospital)")
         phone.see("[data-consent]", "Your records, with letters")
         check(phone)
@@ -64,17 +65,15 @@ def test_what_was_chosen_stays_when_somebody_is_named_by_their_code(network: Run
         sign_in(phone, pages["north"], network, "ella")
         phone.press("nav a", "Sharing")
         phone.press("#let-in")
+        phone.press("[data-who='by:code']")
+        ben = network.ask("key", "show", "ben")["did"]
+        phone.write("#by-code [name=code]", f"{ben}{ENTER}")  # As a scanner does.
+        assert "A physician at South Hospital" in phone.see("#grant", f"Code …{ben[-6:]}")
         phone.press("#grant .choice", "Only some kinds")
         phone.press("#grant .choice", "Laboratory results")
         phone.press("#grant .choice", "A year")
-        phone.press("#grant summary", "by their code")
-        ben = network.ask("key", "show", "ben")["did"]
-        phone.press("#grant .choice", "West Hospital")
-        phone.write("#by-code [name=code]", f"{ben}{ENTER}")  # As a scanner does.
-        phone.see("#said", "Chosen: A physician at South Hospital")
-        assert "A physician at South Hospital" in phone.see("#grant .choice", f"Code …{ben[-6:]}")
         check(phone)
-        phone.press("#grant > button")
+        share_now(phone)
         phone.see("[data-consent]", "Your laboratory results")
         phone.press("summary", "Give them a name")
         phone.write(".naming input", "Dr Ben")

@@ -73,7 +73,7 @@ def test_who_decides_for_a_patient_answers_a_request(network: RunningNetwork, pa
     with browsing() as his:
         sign_in(his, pages["north"], network, "tim")
         his.press("nav a", "Account")
-        his.press("a", "Linked profiles")
+        his.press("a", "People I act for")
         his.see(f"[data-patient='{vera}']", "1 request waits for an answer")
         check(his)
         his.press(".act-for")
@@ -81,6 +81,7 @@ def test_who_decides_for_a_patient_answers_a_request(network: RunningNetwork, pa
         his.press(".request .yes")
         his.see("#can-read", "A physician at South Hospital")
         his.press("#let-in")
+        his.press("#people a", "A physician at South Hospital")
         his.see("#grant", "Everything except genetic")
         check(his, NOT_CLOSE)
     (consent,) = network.ask("consent", "list", "--patient", "vera", "--node", "north")["consents"]

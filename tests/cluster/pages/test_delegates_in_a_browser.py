@@ -6,6 +6,7 @@ from tests.support.browser import Browser, browsing
 from tests.support.fixtures.delegates_in_a_browser_fixtures import NOT_CLOSE, register, sign_in
 from tests.support.fixtures.pages_in_a_browser_fixtures import check, open_row
 from tests.support.running_network import RunningNetwork, until
+from tests.support.share_page import choose_hospital, share_now
 
 pytestmark = pytest.mark.cluster
 
@@ -27,7 +28,7 @@ def test_a_helper_acts_for_a_patient_who_stops_a_recovery_that_nobody_asked_for(
         sign_in(hers, pages["north"], network, "olga")
         sign_in(his, pages["south"], network, "tim")
         hers.press("nav a", "Account")
-        hers.press("a", "Proxy access")
+        hers.press("a", "Who acts for me")
         hers.see(".none", "Nobody can act for you")
         hers.press("summary", "Let somebody act for me")
         hers.write("#delegate [name=code]", tim)
@@ -45,8 +46,8 @@ def test_a_helper_acts_for_a_patient_who_stops_a_recovery_that_nobody_asked_for(
         assert (consent["patient"], consent["delegate"]) == (olga, tim)
 
         hers.press("nav a", "Account")
-        hers.press("#to-openers")
-        hers.press("a", "If I cannot sign in")
+        hers.see("#to-helpers", "Tim (son)")
+        hers.press("#to-recovery", "Nobody is chosen to help you")
         hers.press("summary", "Choose people")
         hers.write("[name=party0]", tim)
         hers.write("[name=party1]", uma)
@@ -88,7 +89,7 @@ def test_a_physician_opens_the_pages_of_a_patient_for_whom_they_act(network: Run
         sign_in(his, pages["south"], network, "ben")
         his.see("h1", "My patients")
         his.press("nav a", "Account")
-        his.press("a", "Linked profiles")
+        his.press("a", "People I act for")
         his.press(f"[data-patient='{vera}'] .act-for")
         his.see("main[data-page=home]")
         assert SAID in open_row(his, ".emergency")
@@ -98,8 +99,8 @@ def test_a_physician_opens_the_pages_of_a_patient_for_whom_they_act(network: Run
         his.see("#chart[aria-busy=false] [data-section=results] .entry")
         his.press("nav a", "Sharing")
         his.press("#let-in")
-        his.press(".choice", "West Hospital")
-        his.press("#grant > button")
+        choose_hospital(his, "West Hospital")
+        share_now(his)
         his.see("[data-consent]", "Everybody who treats you at West Hospital")
         his.press(".stop-now")
         his.see("#said", "Sharing stopped")
@@ -136,7 +137,7 @@ def test_what_a_parent_presses_lands_on_the_child_once_after_reloads_and_outages
         phone.press(".act-for")
         choose_after_a_reload(phone, page, mia, staff["noa"])
 
-        press_offline_and_close(phone, "#grant > button")
+        press_offline_and_close(phone, "#share-now")
         phone.open(f"{page}#allowed")
         assert mia[-6:] in phone.see("[data-waiting]", "Do you still want it?")
         assert statuses("mia") == []
@@ -156,9 +157,9 @@ def test_what_a_parent_presses_lands_on_the_child_once_after_reloads_and_outages
         until(lambda: statuses("mia") == ["revoked"])
 
         phone.open(f"{page}#let-in")
-        phone.press(".choice", "West Hospital")
+        choose_hospital(phone, "West Hospital")
         network.ask("patient", "end-delegation", "--patient", "mia", "--to", "eva", *at_north)
-        phone.press("#grant > button")
+        share_now(phone)
         phone.see("#said", "You may no longer do this for them")
         leave_the_ended_delegation(phone)
         open_a_page_offline(phone)
@@ -170,14 +171,17 @@ def choose_after_a_reload(phone: Browser, page: str, mia: str, left_out: str) ->
     phone.press("#let-in")
     phone.other_window()
     phone.open(f"{page}#let-in")
-    phone.see("#preview", "For your own records")
+    phone.see("#by-physician")
+    assert phone.run("return document.querySelector('#acts')") is None
     phone.other_window()
     phone.command("Page.reload")
-    phone.press(".choice", "South Hospital")
+    choose_hospital(phone, "South Hospital")
     phone.press("#without summary")
     phone.write("#without [name=other]", left_out)
     phone.press("#without .take")
-    assert mia[-6:] in phone.see("#preview", "Except: A nurse at South Hospital")
+    phone.see("#said", "Left out")
+    phone.press("#next")
+    assert mia[-6:] in phone.see("#preview", "A nurse at South Hospital")
     check(phone, NOT_CLOSE)
     phone.command("Emulation.setEmulatedMedia", media="print")
     phone.see("#acts", mia[-6:])
@@ -225,8 +229,8 @@ def act_for_her(his: Browser) -> None:
     check(his, NOT_CLOSE)
     his.press("nav a", "Freigaben")
     his.press("#let-in")
-    his.press(".choice", "East")
-    his.press("#grant > button")
+    choose_hospital(his, "East")
+    share_now(his)
     his.see("#said", "Fertig")
     check(his, NOT_CLOSE)
     his.press("#acts button")

@@ -9,6 +9,7 @@ from tests.support.fixtures.pages_in_a_browser_fixtures import DESKTOP, PHONE, c
 from tests.support.fixtures.pages_when_things_go_wrong_fixtures import sign_in
 from tests.support.running_network import RunningNetwork
 from tests.support.second_chart import UNKNOWN_MATCH, add_second_chart
+from tests.support.share_page import share_now
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -87,10 +88,9 @@ def test_a_name_that_is_left_in_the_search_does_not_stop_a_consent_by_code(netwo
         phone.press("nav a", "Sharing")
         phone.press("#let-in")
         phone.write("[name=physician]", "Dr Nobody")
-        phone.press("#grant summary", "by their code")
+        phone.press("[data-who='by:code']")
         phone.write("[name=code]", network.ask("key", "show", "ben")["did"] + "\n")
-        phone.see("#preview", "may read")
-        phone.press("#grant button.main")
+        share_now(phone)
         phone.see("[data-consent]", "Can read")
 
 
@@ -100,10 +100,10 @@ def let_in_by_name(phone: Browser) -> None:
     phone.write("[name=physician]", "Dr Nobody\n")
     phone.see("#said", "No physician has this name")
     phone.write("[name=physician]", "osei\n")
-    phone.see("#said", "Chosen: Dr Ben Osei (South Hospital")
-    phone.press(".choice", "All my records")
+    assert "South Hospital" in phone.see("#grant", "Dr Ben Osei")
+    phone.press("[name=what][value='']")
     check(phone)
-    phone.press("#grant button.main")
+    share_now(phone)
     phone.see("[data-consent]", "All your records")
     phone.press("#all-sharing")
 

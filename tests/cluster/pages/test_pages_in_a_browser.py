@@ -30,6 +30,7 @@ from tests.support.fixtures.pages_in_a_browser_fixtures import (
 from tests.support.lying_node import flipped
 from tests.support.running_network import RunningNetwork, running_network, until
 from tests.support.second_chart import CLOSED_MATCH, UNKNOWN_MATCH, add_second_chart
+from tests.support.share_page import choose_hospital, share_now
 
 pytestmark = pytest.mark.cluster
 
@@ -140,6 +141,7 @@ def test_who_has_a_key_file_signs_in_by_a_wrong_clock_and_checks_a_proof(
 
         phone.press("nav a", "Konto")
         assert own_code(phone) == registered["patient"]
+        phone.press("main .back")
         phone.press("#sign-out")
         phone.press("#sign-out-sure")
         phone.see("#said", "Sie sind abgemeldet")
@@ -177,9 +179,9 @@ def test_whoever_comes_next_is_not_told_what_was_still_being_signed(pages: dict[
         sign_in(shared, pages["north"], "patient")
         shared.press("nav a", "Sharing")
         shared.press("#let-in")
-        shared.press(".choice", "West Hospital")
+        choose_hospital(shared, "West Hospital")
         shared.run(HOLD, "/v1/transactions")
-        shared.press("#grant button.main")
+        share_now(shared)
         until(lambda: shared.run("return window.isHeld"))
         sign_out(shared)
 
@@ -248,6 +250,7 @@ def test_the_end_of_a_code_stays_on_one_line_at_any_width(pages: dict[str, str])
     with browsing() as phone:
         sign_in(phone, pages["north"], "patient")
         phone.press("nav a", "Account")
+        phone.press("#to-code")
         phone.see("#my-code")
         assert phone.run(BROKEN) == []
 
@@ -271,8 +274,8 @@ def test_a_patient_with_firefox_lets_a_hospital_in_reads_and_takes_it_back(
         phone.see("[data-kind=laboratory] tbody th", "Glucose")
         phone.press("nav a", "Sharing")
         phone.press("#let-in")
-        phone.press(".choice", "West Hospital")
-        phone.press("#grant > button")
+        choose_hospital(phone, "West Hospital")
+        share_now(phone)
         phone.see("[data-consent]", "Everybody who treats you at West Hospital")
         phone.press(".stop-now")
         phone.see("#said", "Sharing stopped")
@@ -321,11 +324,11 @@ def let_the_physician_in(phone: Browser) -> None:
     phone.press("nav a", "Sharing")
     phone.see(".none", "Nobody may read your records now")
     check(phone)
-    # Three taps: what and how long are chosen already.
+    # Four taps: what and how long are chosen already.
     phone.press("#let-in")
-    phone.press(".choice", "Dr Ben Osei")
+    phone.press("#people a", "Dr Ben Osei")
     check(phone)
-    phone.press("#grant > button")
+    share_now(phone)
     phone.see("#said", "Done")
     phone.see("[data-consent]", "Your records, with letters, scans and their reports")
     check(phone)

@@ -8,6 +8,7 @@ from tests.support.fixtures.pages_when_things_go_wrong_fixtures import choose_ke
 from tests.support.patience import pause
 from tests.support.running_network import RunningNetwork, until
 from tests.support.second_chart import add_second_chart
+from tests.support.share_page import choose_hospital, share_now
 
 pytestmark = pytest.mark.cluster
 
@@ -62,11 +63,11 @@ def page(own_network: RunningNetwork) -> str:
 
 
 def choose(phone: Browser, page: str, network: RunningNetwork, hospital: str) -> None:
-    """Sign pia in. On the page *Let somebody in*, choose a hospital."""
+    """Sign pia in. On the page *Share*, choose a hospital."""
     sign_in(phone, page, network, "pia")
     phone.press("nav a", "Sharing")
     phone.press("#let-in")
-    phone.press(".choice", hospital)
+    choose_hospital(phone, hospital)
 
 
 def see_kept(phone: Browser) -> None:
@@ -82,9 +83,9 @@ def wait_on_the_account_page(phone: Browser, page: str, network: RunningNetwork)
     phone.see("#sign-out")  # Without a connection, only pages open that were open before.
     phone.press("nav a", "Sharing")
     phone.press("#let-in")
-    phone.press(".choice", "South Hospital")
+    choose_hospital(phone, "South Hospital")
     phone.connect(is_connected=False)
-    phone.press("#grant > button")
+    share_now(phone)
     see_kept(phone)
     phone.press("nav a", "Account")
     phone.see("#sign-out")
@@ -99,7 +100,7 @@ def test_what_was_signed_counts_once_though_the_node_restarts_and_the_page_is_cl
     with browsing() as phone:
         choose(phone, page, own_network, "East Hospital")
         own_network.run("testnet", "kill", "north")
-        phone.press("#grant > button")
+        share_now(phone)
         phone.see("#said", "No connection to the hospital")
         own_network.run("testnet", "start", "north")
         phone.see("[data-consent]", "East Hospital")
@@ -150,7 +151,7 @@ def test_what_somebody_types_stays_though_an_earlier_call_is_finished_meanwhile(
     with browsing() as phone:
         choose(phone, page, own_network, "West Hospital")
         phone.connect(is_connected=False)
-        phone.press("#grant > button")
+        share_now(phone)
         see_kept(phone)
         phone.leave()
         phone.connect(is_connected=True)
@@ -243,17 +244,17 @@ def test_a_page_stays_though_the_one_before_it_is_still_loading(own_network: Run
     with browsing() as phone:
         sign_in(phone, page, own_network, "pia")
         phone.press("nav a", "Account")
-        phone.see("#my-code")
+        phone.see("#to-code")
         phone.run(SLOW_TRAIL)
         phone.run("location.hash = '#seen'")
         until(lambda: phone.run("return window.isHeld"))
-        phone.run("document.querySelector('#my-code')?.remove(); location.hash = '#me'")
-        phone.see("#my-code")
+        phone.run("document.querySelector('#to-code')?.remove(); location.hash = '#me'")
+        phone.see("#to-code")
 
         phone.run("release()")
         pause(1)
 
-        assert phone.run("return document.querySelector('#my-code') !== null")
+        assert phone.run("return document.querySelector('#to-code') !== null")
 
 
 def test_a_physician_who_has_gone_on_to_another_patient_is_not_taken_back(own_network: RunningNetwork) -> None:

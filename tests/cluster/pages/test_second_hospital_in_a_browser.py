@@ -43,9 +43,10 @@ def test_the_patient_sees_what_a_stay_opens_and_changes_it(tmp_path: Path) -> No
     with running_network(tmp_path / "net", has_people=True, is_one_story=True) as network, browsing() as browser:
         declare_a_stay_after_a_consent_except_hiv(network)
         sign_in(browser, network.ask("testnet", "status")["nodes"][0]["pages"], "patient")
-        browser.run("location.hash = 'let-in'")
+        browser.run("location.hash = 'let-in/south'")
+        browser.press("#next")
         browser.see("#in-stays", "may read all that you have not hidden")
-        browser.press("#in-stays a")
+        browser.press("#preview a", "hide them")
         browser.press("#all-sharing")
         browser.press("[data-party=south]", "Says it treats you")
         browser.press("[data-treatment] a", "Your exceptions")

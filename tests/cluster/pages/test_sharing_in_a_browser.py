@@ -11,6 +11,7 @@ from tests.support.fixtures.pages_in_a_browser_fixtures import check
 from tests.support.fixtures.pages_when_things_go_wrong_fixtures import sign_in
 from tests.support.running_network import lapsed, running_network, until
 from tests.support.second_chart import add_second_chart
+from tests.support.share_page import share_now
 
 pytestmark = pytest.mark.cluster
 NORTH = ("--node", "north")
@@ -25,8 +26,8 @@ KINDS = {
 }
 PRESETS = {
     "Everything except genetic": {"laboratory", "medication", "document", "imaging"},
-    "The same without letters": {"laboratory", "medication", "imaging"},
-    "All my records": set(KINDS),
+    "Tick all except letters": {"laboratory", "medication", "imaging"},
+    "Everything": set(KINDS),
 }
 SHOWN_TEXTS = """return [...document.querySelectorAll(arguments[0])]
     .filter((element) => element.checkVisibility()).map((element) => element.innerText)"""
@@ -51,7 +52,7 @@ def promised_by(text):
     sentence = text.rpartition("Can read\n")[2].splitlines()[0]
     if "all your records" in sentence.lower():
         kinds = set(KINDS)
-    elif "everything except genetic" in sentence or "Except\nGenetic results" in text:
+    elif "Except\nGenetic results" in text:
         kinds = set(KINDS) - {"genetics"}
     else:
         kinds = {kind for kind, name in KINDS.items() if name in sentence}
@@ -140,10 +141,13 @@ class Errands:
         assert not self.texts(f"{'#cannot-read' if read else '#can-read'} {self.row}")
 
     def choose(self, what):
-        if isinstance(what, str):
-            self.phone.press(".choice", what)
+        if what == "Everything":
+            self.phone.press("[name=what][value='']")
             return PRESETS[what]
         self.phone.press("[name=what][value=some]")
+        if isinstance(what, str):
+            self.phone.press("#grant :is(.choice, button)", what)
+            return PRESETS[what]
         while self.texts("[name=kinds]:checked"):
             self.phone.press("[name=kinds]:checked")
         for kind in what:
@@ -151,7 +155,7 @@ class Errands:
         return set(what)
 
     def allow(self):
-        self.phone.press("#grant > button")
+        self.phone.press("#share-now")
         self.phone.see("main[data-page=allowed] #said:not(.wrong)")
 
     def share(self, what, recipient=None):
@@ -162,7 +166,8 @@ class Errands:
         else:
             self.open(f"#let-in/{recipient}")
         chosen = in_both_charts(self.choose(what))
-        assert promised_by(self.phone.see("#preview .draft")) == chosen
+        self.phone.press("#next")
+        assert promised_by(self.phone.see("[data-draft]")) == chosen
         self.allow()
         assert self.texts(".unblock-now") or self.consented() == chosen
 
@@ -296,9 +301,9 @@ def test_after_each_step_the_pages_promise_what_the_physician_gets(pia, seed):
 def test_stop_also_ends_a_grant_that_still_waits_in_the_outbox(pia):
     pia.share(["medication"])
     pia.phone.press(".change")
-    pia.choose("All my records")
+    pia.choose("Everything")
     pia.phone.run(DELAY_GRANTS)
-    pia.phone.press("#grant > button")
+    share_now(pia.phone)
     pia.phone.see("#waiting", "Not yet in force")
     pia.open_row()
 
@@ -314,7 +319,7 @@ def test_a_delegates_change_warns_of_other_charts_and_her_card_shows_the_loss(pi
     network.ask("key", "new", "kim", "--no-passphrase")
     network.ask("patient", "register", "--as", "kim", *NORTH)
     network.ask("patient", "delegate", "--to", "kim", "--scope", "consent", "--until", "7d", "--as", "pia", *NORTH)
-    pia.share("All my records")
+    pia.share("Everything")
     with browsing() as phone:
         sign_in(phone, network.place("north").web, network, "kim")
         kim = Errands(pia.town, phone)
@@ -323,6 +328,7 @@ def test_a_delegates_change_warns_of_other_charts_and_her_card_shows_the_loss(pi
         phone.press(kim.row)
         phone.press(".change")
         kim.choose(["laboratory"])
+        phone.press("#next")
         phone.see("#preview", "they lose access there")
         kim.allow()
         assert pia.town.read_by_ben() == {("North", "laboratory")}
@@ -336,7 +342,7 @@ def test_a_delegates_change_warns_of_other_charts_and_her_card_shows_the_loss(pi
 
 @pytest.mark.long
 def test_she_changes_and_stops_while_the_hospital_of_her_second_chart_is_down(pia):
-    pia.share("All my records")
+    pia.share("Everything")
     pia.town.network.kill("east")
     pia.share(["medication"])
     pia.phone.press(".stop-now")
@@ -365,6 +371,7 @@ def test_a_change_keeps_an_excepted_topic_and_a_request_says_that_it_opens_it(pi
     phone.press(".choice", "Until a date")
     last_day = datetime.now().astimezone().date() + timedelta(days=3)
     phone.write("[name=until]", f"{last_day:%m%d%Y}")
+    phone.press("#next")
     assert "HIV" in phone.see("#preview", "They lose access to your records at East Hospital")
     pia.allow()
 

@@ -145,7 +145,7 @@ def act_for_her(phone: Browser, network: RunningNetwork, page: str) -> None:
     network.settle()
     sign_in(phone, page, network, "tim")
     phone.press("nav a", "Account")
-    phone.press("a", "Linked profiles")
+    phone.press("a", "People I act for")
     phone.press(".act-for")
     phone.see("#acts")
     phone.run("location.reload()")

@@ -476,33 +476,27 @@ test('a patient cannot let somebody in by a code that opens nothing', async () =
   const answers = {
     ...own, '/v1/status': status, '/v1/accesses': { accesses: [{ ...LINE, actor_role: null }] }, '/v1/care-teams': { care_teams: [] },
   };
-  const drawing = await page('let_in', answers);
-  assert.doesNotMatch(drawing.textContent, /Person …/);
-  const [, button] = drawing.all('.take');
+  assert.doesNotMatch((await page('let_in', answers)).textContent, /Person …/);
   const did = 'did:key:z6MkiTBz1ymuepAQ4HEHYSF1H8quG5GLVVQR3djdX3mDooWp';
-  const { form } = button;
-  form.elements.code.value = did;
-  answers[`/v1/people/${did}`] = { kind: 'patient' };
-  await button.happens('click');
-  assert.match(document.getElementById('heard').textContent, /not the code of a physician/);
-  answers[`/v1/people/${did}`] = { kind: 'practitioner' };
-  await button.happens('click');
-  assert.equal(form.elements.who.value, did);
-  // Whoever typed a code and sends the form lets in nobody else, although somebody else is chosen.
-  form.elements.code.value = did;
-  form.elements.who.value = 'north';
-  await form.happens('submit');
-  assert.equal(form.elements.who.value, did);
+  const chosen = [];
+  for (const kind of ['patient', 'practitioner']) {
+    const more = { argument: 'by:code', go: (_, who) => chosen.push([kind, who]) };
+    const [form] = (await page('let_in', { ...answers, [`/v1/people/${did}`]: { kind } }, more)).all('form');
+    form.elements.code.value = did;
+    await form.happens('submit');
+    if (kind === 'patient') assert.match(document.getElementById('heard').textContent, /not the code of a physician/);
+  }
+  assert.deepEqual(chosen, [['practitioner', did]]);
 });
 
-test('a patient who lets somebody in sees who has read before, and who only wanted to', async () => {
-  const hint = async (...states) => {
+test('a patient who lets somebody in sees who only wanted to read', async () => {
+  const row = async (...states) => {
     const accesses = states.map((state) => ({ ...LINE, state }));
     const drawing = await page('let_in', { ...own, '/v1/status': status, '/v1/accesses': { accesses }, '/v1/care-teams': { care_teams: [] } });
-    return drawing.all('small')[0].textContent;
+    return drawing.all('#people a')[0].wording;
   };
-  assert.match(await hint('served', 'denied'), /^Has read/);
-  assert.match(await hint('not-served'), /^Wanted to read/);
+  assert.match(await row('served', 'denied'), /Dr Ben Osei North Hospital$/);
+  assert.match(await row('not-served'), /wanted to read$/);
 });
 
 // The page is of another hospital than the patient's.
@@ -585,21 +579,38 @@ test('without a care team, those who know the records are offered for one', asyn
   assert.match(drawing.textContent, /You have no care team yet.*Dr Ben Osei/);
 });
 
-for (const name of ['care_team', 'let_in']) {
-  test(`${name}: a name that is only typed is searched, and nothing is signed without that person`, async () => {
-    const kim = 'did:key:z6MkiTBz1ymuepAQ4HEHYSF1H8quG5GLVVQR3djdX3mDooWp';
-    const physicians = [{ did: kim, name: 'Dr Kim Lee', member: 'north' }, { did: BEN, name: 'Dr Ben Lee', member: 'north' }];
-    const drawing = await page(name, {
-      ...own, '/v1/status': status, '/v1/accesses': { accesses: [LINE] }, '/v1/care-teams': { care_teams: [] },
-      '/v1/practitioners/find': { physicians }, [`/v1/people/${kim}`]: physicians[0],
-    });
-    const [form] = drawing.all('form');
-    form.elements.physician.value = 'Lee';
-    await form.happens('submit');
-    await form.all('.physicians button')[0].happens('click');
-    assert.deepEqual([form.all('[name=who]:checked').map(({ value }) => value), form.elements.physician.value], [[kim], '']);
-  });
+const KIM = 'did:key:z6MkiTBz1ymuepAQ4HEHYSF1H8quG5GLVVQR3djdX3mDooWp';
+const LEES = [{ did: KIM, name: 'Dr Kim Lee', member: 'north' }, { did: BEN, name: 'Dr Ben Lee', member: 'north' }];
+
+/** Type "Lee" into a page's form, and send it. */
+async function searchLee(name, found, more) {
+  const drawing = await page(name, {
+    ...own, '/v1/status': status, '/v1/accesses': { accesses: [LINE] }, '/v1/care-teams': { care_teams: [] },
+    '/v1/practitioners/find': found, [`/v1/people/${KIM}`]: LEES[0],
+  }, more);
+  const [form] = drawing.all('form');
+  form.elements.physician.value = 'Lee';
+  await form.happens('submit');
+  return drawing;
 }
+
+test('a name that is only typed is searched, and no care team is signed without that person', async () => {
+  const [form] = (await searchLee('care_team', { physicians: LEES })).all('form');
+  await form.all('.physicians button')[0].happens('click');
+  assert.deepEqual([form.all('[name=who]:checked').map(({ value }) => value), form.elements.physician.value], [[KIM], '']);
+});
+
+test('Share chooses the physician with a name only if there can be no other', async () => {
+  for (const [found, listed, chosen] of [
+    [{ physicians: [LEES[0]] }, [BEN], [KIM]],
+    [{ physicians: LEES }, [KIM, BEN], []],
+    [{ physicians: [LEES[0]], limit_reached: true }, [KIM], []],
+  ]) {
+    const gone = [];
+    const drawing = await searchLee('let_in', found, { go: (_, who) => gone.push(who) });
+    assert.deepEqual([drawing.all('#people a').map(({ dataset }) => dataset.who), gone], [listed, chosen]);
+  }
+});
 
 test('a code of a new key names whose it is, or is refused', async () => {
   const { readHelpersCode } = await load('js/newcomer.js');

@@ -46,6 +46,13 @@ async function page(name, argument, rules, { lines = [], ben = {}, byPath = {}, 
   return drawing;
 }
 
+/** Accept the answers with which Share begins, and return its last step. */
+async function confirmation(argument, rules, more) {
+  const drawing = await page('let_in', argument, rules, more);
+  await drawing.querySelector('[id=grant]').happens('submit');
+  return drawing.querySelector('[id=preview]');
+}
+
 test('a recipient has one card, without the consents that add nothing', async () => {
   const week = { period: { end: inDays(7) } };
   const results = { categories: ['laboratory'] };
@@ -66,7 +73,7 @@ test('a recipient has one card, without the consents that add nothing', async ()
 test('a consent that the form cannot express offers only Stop, and the form says that it stays', async () => {
   for (const rule of [toBen({ records: ['r-1'] }), toBen({ members: ['west'] }), toBen({ actions: [] }), { ...toBen(), uses: 2 }, { ...toBen(), withheld: true }]) {
     assert.deepEqual((await page('allowed', BEN, [rule])).all('.change'), []);
-    assert.match((await page('let_in', BEN, [rule])).all('[id=preview]')[0].wording, /^(?!.*replaces).*This stays in force too/);
+    assert.match((await confirmation(BEN, [rule])).wording, /^(?!.*replaces).*This stays in force too/);
   }
 });
 
@@ -166,8 +173,8 @@ test('a physician who has left cannot read, not even by a stay, and is not offer
   const rules = [{ ...toBen(), dormant_for: [{ recipient: BEN, reason: 'revoked' }] }];
   const more = { ben: { status: 'revoked' }, treatments: [STAY] };
   assert.match((await page('allowed', '', rules, more)).wording, /Cannot read +Dr Ben +No longer listed at South Hospital/);
-  const form = await page('let_in', BEN, rules, more);
-  assert.deepEqual(form.all(`[value='${BEN}'], .draft`), []);
+  assert.deepEqual((await page('let_in', '', rules, more)).all(`[data-who='${BEN}']`), []);
+  assert.deepEqual((await page('let_in', BEN, rules, more)).all('form'), []);
 });
 
 test('a consent from before scans were usual says that it lacks them and their reports', async () => {
@@ -212,18 +219,35 @@ test('Sharing has at most 120 words for four readers, two who cannot read, and t
 
 test('Change begins with what is in force, and keeps who was left out', async () => {
   const rule = toSouth({ categories: ['allergy'], provisions: [denial({ practitioners: [BEN] })] });
-  const [preview] = (await page('let_in', 'change:south', [rule])).all('[id=preview]');
-  assert.match(preview.wording, /may read your allergies.Except: Dr Ben.*Until you end itThis replaces[^.]*\.$/);
+  const { wording } = await confirmation('change:south', [rule]);
+  assert.match(wording, /Can readYour allergies.*ExceptDr Ben.*UntilNo end date.*This replaces/);
 });
 
 test('Change begins with the kinds of all consents to the recipient', async () => {
-  const form = await page('let_in', `change:${BEN}`, [toBen({ categories: ['allergy'] }), toBen({ categories: ['imaging'] })]);
-  assert.match(form.all('.draft')[0].wording, /may read your allergies and scans with their reports/);
+  const preview = await confirmation(`change:${BEN}`, [toBen({ categories: ['allergy'] }), toBen({ categories: ['imaging'] })]);
+  assert.match(preview.wording, /Can readYour allergies and scans with their reports/);
 });
 
 test('a consent to somebody who was left out says so before it is signed', async () => {
-  const form = await page('let_in', BEN, [toSouth({ provisions: [denial({ practitioners: [BEN] }), denial({ categories: ['genetics'] })] })]);
-  assert.match(form.all('.opens')[0].wording, /left out before: Dr Ben\.$/);
+  const preview = await confirmation(BEN, [toSouth({ provisions: [denial({ practitioners: [BEN] }), denial({ categories: ['genetics'] })] })]);
+  assert.match(preview.all('.opens')[0].wording, /left out before: Dr Ben\.$/);
+});
+
+test('the last step warns of what a choice leaves out, of a block, and of stays', async () => {
+  for (const [rules, more, warning] of [
+    [[toBen({ categories: ['allergy'] })], {}, /misses alerts/],
+    [[exclusion({ practitioners: [BEN] })], {}, /blocked/i],
+    [[], { treatments: [STAY] }, /also access through your treatment/],
+  ]) {
+    assert.match((await confirmation(BEN, rules, more)).wording, warning);
+    assert.doesNotMatch((await confirmation(BEN, [])).wording, warning);
+  }
+});
+
+test('the second tap of a double tap on Next signs nothing', async () => {
+  const button = (await confirmation(BEN, [])).parentElement.querySelector('[id=share-now]');
+  await button.listeners.click({ detail: 2, currentTarget: button, preventDefault() {} });
+  assert.equal(document.getElementById('heard').textContent, '');
 });
 
 const choose = ({ fieldset }, label) => { fieldset.all('.choice').find(({ wording }) => wording === label).all('input')[0].checked = true; };

@@ -1,8 +1,9 @@
 // The form's questions "What?" and "For how long?".
 import { nowS } from '../../js/node.js';
 import { time, words } from '../../words/words.js';
-import { ALL_KINDS, USUAL, WITHOUT_LETTERS } from '../scope.js';
+import { ALL_KINDS, USUAL, WITHOUT_LETTERS, missesAlerts } from '../scope.js';
 import { choice as untypedChoice, h, several } from '../view.js';
+import { caution } from './steps.js';
 
 /** @type {(name: string, value: string | number, label: string, hint?: any, isChosen?: boolean) => HTMLElement} */
 const choice = untypedChoice;
@@ -11,11 +12,6 @@ const DAY_S = 86_400;
 const DEFAULT_DAYS = 7;
 /** @type {[string, number][]} */
 const SPANS = [['letIn.day', 1], ['letIn.week', DEFAULT_DAYS], ['letIn.month', 30], ['letIn.year', 365]];
-const PRESETS = [
-  { categories: USUAL, label: 'letIn.usual', hint: 'letIn.usualHint' },
-  { categories: WITHOUT_LETTERS, label: 'letIn.noLetters', hint: 'letIn.noLettersHint' },
-  { categories: [], label: 'letIn.all', hint: 'letIn.allHint' },
-];
 
 /**
  * @param {any} fieldset
@@ -30,17 +26,28 @@ const checked = (fieldset, name) => [...fieldset.querySelectorAll(`[name=${name}
  * @param {string} labelOfAll
  */
 export function kindsQuestion(initial, labelOfAll = 'letIn.all') {
-  const preset = PRESETS.find(({ categories }) => String([...categories].sort()) === String([...initial].sort()));
-  const boxes = h('div', { class: 'kinds', hidden: Boolean(preset) },
-    ALL_KINDS.map((kind) => several('kinds', kind, words(`kind.${kind}`), !preset && initial.includes(kind))),
+  const presets = [{ categories: USUAL, label: 'letIn.usual' }, { categories: [], label: labelOfAll }];
+  const preset = presets.find(({ categories }) => String([...categories].sort()) === String([...initial].sort()));
+  const alertsWarning = caution(words('letIn.missesAlerts'));
+  const boxes = h('div', { class: 'kinds' },
+    h('p', {}, h('button', { type: 'button', id: 'without-letters', onclick: tickAllButLetters }, words('letIn.noLetters'))),
+    h('div', {}, ALL_KINDS.map((kind) => several('kinds', kind, words(`kind.${kind}`), !preset && initial.includes(kind)))),
+    alertsWarning,
     h('p', { class: 'soft' }, words('letIn.kindsHint')));
-  const onchange = () => { boxes.hidden = !checked(fieldset, 'what').includes('some'); };
-  const fieldset = h('fieldset', { onchange }, h('legend', {}, words('letIn.what')),
-    PRESETS.map(({ categories, label, hint }) =>
-      choice('what', categories.join(' '), words(categories.length ? label : labelOfAll), words(hint), categories === preset?.categories)),
+  const fieldset = h('fieldset', { onchange: update }, h('legend', {}, words('letIn.what')),
+    presets.map(({ categories, label }) => choice('what', categories.join(' '), words(label), null, categories === preset?.categories)),
     choice('what', 'some', words('letIn.some'), null, !preset),
     boxes);
+  update();
 
+  function update() {
+    boxes.hidden = !checked(fieldset, 'what').includes('some');
+    alertsWarning.hidden = !missesAlerts(checked(fieldset, 'kinds'));
+  }
+  function tickAllButLetters() {
+    for (const box of boxes.querySelectorAll('input')) box.checked = WITHOUT_LETTERS.includes(box.value);
+    update();
+  }
   function chosen() {
     const [what] = checked(fieldset, 'what');
     if (what !== 'some') return what.split(' ').filter(Boolean);
@@ -60,9 +67,10 @@ export function endQuestion(earlier) {
   const onchange = () => { field.hidden = !checked(fieldset, 'days').includes('date'); };
   const earlierEnd = earlier?.end ? words('allowed.until', { day: time(earlier.end) }) : words('allowed.always');
   const fieldset = h('fieldset', { onchange }, h('legend', {}, words('letIn.howLong')),
-    earlier && choice('days', 'same', words('letIn.asBefore'), earlierEnd, true),
-    SPANS.map(([label, days]) => choice('days', days, words(label), null, !earlier && days === DEFAULT_DAYS)),
-    choice('days', 'date', words('letIn.date')),
+    h('div', { class: 'spans' },
+      earlier && choice('days', 'same', words('letIn.asBefore'), earlierEnd, true),
+      SPANS.map(([label, days]) => choice('days', days, words(label), null, !earlier && days === DEFAULT_DAYS)),
+      choice('days', 'date', words('letIn.date'))),
     field);
 
   /** @returns {{ endS: number | null } | null} */

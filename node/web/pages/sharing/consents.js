@@ -72,13 +72,14 @@ export function consentsPart(here, list, recipient, mayStayByRule) {
 }
 
 /**
+ * What a consent lets a recipient read. The same facts are shown before it is signed. The last one is its end.
  * @param {any} here
  * @param {AccessList} list
  * @param {string} recipient
  * @param {import('../../js/account.js').Rule} consent
  * @returns {[string, unknown][]}
  */
-function consentFacts(here, list, recipient, consent) {
+export function consentFacts(here, list, recipient, consent) {
   const kinds = plainKinds(consent);
   /** @type {string[] | null} */
   const omitted = kinds && omittedKinds(kinds);

@@ -2,12 +2,16 @@
 import { isCopyable } from '../../js/account.js';
 import { LETTERS, parseDid, rawId } from '../../js/bytes.js';
 import { provision } from '../../js/ledger.js';
-import { words } from '../../words/words.js';
+import { words, wordsWith } from '../../words/words.js';
 import { isToRead } from '../names.js';
 import { fromSigned, treatingAt } from '../provisions.js';
+import { factList } from '../rows.js';
+import { missesAlerts } from '../scope.js';
 import { h } from '../view.js';
+import { consentFacts } from './consents.js';
 import { exceptionsOf, isChangeable, kindOf, withoutCovered } from './recipients.js';
 import { exclusionNote, groundsNote, openedNote, ruleLines } from './sentences.js';
+import { caution, notice } from './steps.js';
 
 /**
  * @typedef {import('../../js/account.js').Rule} Rule
@@ -46,26 +50,50 @@ export function draftOf(list, { recipient, categories, endS, without }) {
 }
 
 /**
+ * The facts of a draft, and below them all that she must know before she signs it.
+ * @param {any} here
+ * @param {AccessList} list
+ * @param {Draft} draft
+ * @param {HTMLElement | null} otherCharts names the charts that the consent does not reach
+ */
+export function previewOf(here, list, draft, otherCharts) {
+  const { recipient, consent } = draft;
+  const { categories } = consent.provision;
+  const facts = consentFacts(here, list, recipient, consent);
+  facts.splice(-1, 0, [words('about.alsoSees'), words('letIn.contactFacts')], [words('about.for'), words('letIn.purpose')]);
+  const grounds = groundsNote(here, list, recipient);
+  const hideLink = h('a', { href: '#hide' }, words('letIn.hideThem'));
+  return [
+    factList(facts, { 'data-draft': true }),
+    cautionsOf(here, list, draft).filter(Boolean).map(caution),
+    otherCharts,
+    categories.includes('document') && !categories.includes('genetics') && notice('info', words('letIn.geneticLetters')),
+    draft.replaced.length > 0 && notice('info', words('letIn.replaces')),
+    grounds && notice('info', grounds),
+    list.isTreatmentGround && notice('hospital', words('stays.besideConsent'), { id: 'in-stays' }),
+    notice('info', wordsWith('letIn.sensitiveUnless', { hideThem: hideLink })),
+    notice('hand', words('letIn.canStop')),
+  ];
+}
+
+/**
+ * The ways in which a draft would give more or less than she may think.
  * @param {any} here
  * @param {AccessList} list
  * @param {Draft} draft
  */
-export function previewOf(here, list, { recipient, consent, replaced }) {
+function cautionsOf(here, list, { recipient, consent, replaced }) {
   const { me, names, patient } = here;
   const staying = list.consentsTo(recipient).filter((other) => !replaced.includes(other) && isToRead(other.provision));
   const covered = [consent, ...staying].flatMap(({ charts }) => charts);
   const lost = [...new Set(replaced.flatMap(({ charts }) => charts))].filter((chart) => !covered.includes(chart));
   return [
-    h('div', { class: 'tight draft' }, ruleLines(here, list, consent)),
-    kindOf(recipient) === 'person' && h('p', { class: 'soft' }, names.person(recipient).about),
-    exclusionNote(here, list, recipient),
+    list.blocksOf(recipient).length > 0 && exclusionNote(here, list, recipient),
+    missesAlerts(consent.provision.categories) && words('letIn.missesAlerts'),
     openedNote(here, list, recipient, consent.provision),
-    replaced.length > 0 && h('p', { class: 'replaces' }, words('letIn.replaces')),
-    lost.length > 0 && h('p', {}, h('strong', {}, words('letIn.loses', { hospitals: names.hospitals(list.hospitalsOf(lost)) }))),
+    lost.length > 0 && words('letIn.loses', { hospitals: names.hospitals(list.hospitalsOf(lost)) }),
     // A delegate does not learn where else the patient has been treated.
-    replaced.length > 0 && patient !== me.did && h('p', {}, words('letIn.mayLose')),
-    staying.length > 0 && h('p', {}, h('strong', {}, words('letIn.stays'))),
-    withoutCovered(staying).map((other) => ruleLines(here, list, other)),
-    groundsNote(here, list, recipient),
+    replaced.length > 0 && patient !== me.did && words('letIn.mayLose'),
+    staying.length > 0 && [words('letIn.stays'), withoutCovered(staying).map((other) => ruleLines(here, list, other))],
   ];
 }
