@@ -240,6 +240,13 @@ class KeyBackups(Struct, kw_only=True):
     boxes: list[KeyBackup]
 
 
+class GivenNames(Struct, kw_only=True):
+    """The names that a patient gives to other people. ``sealed`` is encrypted to her key, or empty."""
+
+    kept_here: bool
+    sealed: bytes
+
+
 class StaffNames(Struct, kw_only=True):
     """A member's staff list: its name, its contact for patients, and the ``names`` of its people by DID."""
 

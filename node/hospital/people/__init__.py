@@ -24,6 +24,7 @@
 | ``tombstone_replay`` | applies new tombstones, and finds missing ones |
 | ``tombstone_exchange`` | replicates the tombstones to the other members |
 | ``key_backups``, ``devices`` | keep patients' wrapped keys, and name the devices that use them |
+| ``given_names`` | keeps the encrypted names that patients give to their carers |
 | ``staff`` | keeps and exchanges the lists of practitioners' names |
 | ``staff_links``, ``staff_duplicates`` | link the DIDs of one practitioner, and find those that may need it |
 | ``login_accounts`` | stores the accounts of logins, and recognises a person's new one |

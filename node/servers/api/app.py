@@ -58,6 +58,7 @@ from node.servers.api.emergency import EmergencyRoutes
 from node.servers.api.epcis import EpcisRoutes
 from node.servers.api.examples import INTRODUCTION
 from node.servers.api.fhir import FhirRoutes
+from node.servers.api.given_names import GivenNameRoutes
 from node.servers.api.hl7_inbox import Hl7InboxRoutes
 from node.servers.api.implant_lists import ImplantListRoutes
 from node.servers.api.implant_pages import ImplantRecordingRoutes, PatientImplantRoutes
@@ -152,6 +153,7 @@ ROUTE_GROUPS = (
         KeyRecoveryRoutes,
         GuardianAndChartClaimRoutes,
         KeyBackupRoutes,
+        GivenNameRoutes,
         MailSubscriptionRoutes,
         StaffListRoutes,
     ),

@@ -1,12 +1,12 @@
-// A name for somebody of whom nobody else says one. It stays in this browser, as names do in a wallet.
+// A name for somebody of whom nobody else says one. A patient's names reach her other devices; those of staff stay in this browser.
 import { words } from '../words/words.js';
 import { doing, h, say, summary } from './view.js';
 
 export function naming(here, did) {
   const keep = doing(async (form) => {
-    await here.call(did, form.elements.called.value.trim());
+    const isEverywhere = await here.call(did, form.elements.called.value.trim());
     await here.show();
-    say(words('naming.done'));
+    say(words(isEverywhere ? 'naming.everywhere' : 'naming.done'));
   });
   return summary(words(here.names.given.has(did) ? 'naming.change' : 'naming.title'), h('form', { class: 'stack naming', onsubmit: keep },
     h('label', { class: 'field' }, words('naming.name'), h('span', { class: 'soft' }, words(here.me.kind === 'patient' ? 'naming.kept' : 'naming.hint')),

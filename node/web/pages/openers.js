@@ -226,8 +226,7 @@ async function replaceKey(here) {
 }
 
 async function useNext(here) {
-  const { me, names: { given } } = here;
+  const { me } = here;
   await here.enter({ ...me.next, member: me.member }, null);
-  for (const [did, name] of given) await here.call(did, name);
   say(words('openers.replaced'));
 }

@@ -45,6 +45,13 @@ def test_a_helper_acts_for_a_patient_who_stops_a_recovery_that_nobody_asked_for(
         (consent,) = network.ask("consent", "list", "--patient", "olga", "--node", "north")["consents"]
         assert (consent["patient"], consent["delegate"]) == (olga, tim)
 
+        # A new phone has nothing of what this one has stored.
+        hers.press("nav a", "Account")
+        hers.press("#sign-out")
+        hers.press("#sign-out-sure")
+        hers.see("#said", "You are signed out")
+        hers.run("localStorage.clear()")
+        sign_in(hers, pages["north"], network, "olga")
         hers.press("nav a", "Account")
         hers.see("#to-helpers", "Tim (son)")
         hers.press("#to-recovery", "Nobody is chosen to help you")
