@@ -96,15 +96,15 @@ def test_her_first_screen_has_the_stay_the_allergy_and_the_change_of_anticoagula
     pc.see("[data-change=unlisted]", "warfarin")
     assert pc.run(BOTTOM, "#last-stay") < LAPTOP[1]
     pc.press("#last-stay header > button")
-    pc.see("dialog", "apixaban")
+    pc.see("dialog.letter h3", "Hospital course")
+    assert "About Rosa Lindqvist" in pc.see("dialog.letter", "apixaban")
     pc.press("dialog button", "Close")
     pc.press("[data-change=new] button", "apixaban")
     pc.press("dialog button", "Open the original")
     pc.see("dialog + dialog", "Save the original")
-    pc.press("dialog + dialog button", "Close")
-    pc.press("dialog button", "Close")
-    pc.press("nav a", "Patients")
+    pc.run("location.hash = arguments[0]", pc.run("return document.querySelector('nav a').hash"))
     assert pc.see("#patients").count("Rosa") == 1
+    assert pc.run("return document.querySelector('dialog[open]')") is None
 
 
 def test_a_filed_report_has_its_name_and_date_and_a_misfiled_one_is_gone(sites, pc, tmp_path):

@@ -7,6 +7,8 @@ import { decoded } from './note_text.js';
 const BYTES_MAX = 16 << 20;
 const DEPTH_MAX = 200;
 const FHIR = 'http://hl7.org/fhir';
+// White space and byte order marks, in UTF-8 or UTF-16. A PDF, too, has a `<` among its first bytes.
+const BEFORE_XML = [0x00, 0x09, 0x0a, 0x0d, 0x20, 0xef, 0xbb, 0xbf, 0xfe, 0xff];
 const PARSED = new WeakMap();
 
 /** The FHIR resource in a record, in JSON or in XML, or the narrative of CDA as a Composition; null if it is another kind of file. */
@@ -16,7 +18,7 @@ export function resourceShown(content) {
 }
 
 function parseRecord(content) {
-  const mayBeXml = content.length <= BYTES_MAX && content.subarray(0, 64).includes('<'.charCodeAt(0));
+  const mayBeXml = content.length <= BYTES_MAX && content.subarray(0, 64).find((byte) => !BEFORE_XML.includes(byte)) === '<'.charCodeAt(0);
   const resource = resourceIn(content);
   if (resource || !mayBeXml) return resource;
   const root = parseXml(decoded(content));

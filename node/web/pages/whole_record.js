@@ -11,13 +11,13 @@ import { attachmentButton, attachmentButtons, drawBlocks, ownFileButton, saveRec
 import { factsOf } from './record_facts.js';
 import { entriesOf } from './summary/contents.js';
 import { isDerived, isMessage, originalOf } from './summary/derived.js';
-import { finder, momentOf, unique } from './summary/entries.js';
+import { finder, grouped, momentOf, unique } from './summary/entries.js';
 import { ask, doing, h, present, rows } from './view.js';
 
 /** @typedef {Record<string, any>} RecordFile The class of record_list.js, which has no types. */
 
 const DEPTH_MAX = 24;
-/** @type {WeakMap<RecordFile, {count: number, all: import('./record_facts.js').Entry[], find: import('./record_facts.js').Find}>} */
+/** @type {WeakMap<RecordFile, {count: number, byRecord: Map<string, import('./record_facts.js').Entry[]>, find: import('./record_facts.js').Find}>} */
 const READ = new WeakMap();
 
 /**
@@ -52,13 +52,13 @@ function openEntries(file) {
   const known = READ.get(file);
   if (known && known.count === opened.length) return known;
   const all = entriesOf(file.contents(opened), new Date(Date.now()).toISOString());
-  const read = { count: opened.length, all, find: finder(all) };
+  const read = { count: opened.length, byRecord: grouped(all, (/** @type {{ record: string }} */ { record }) => record), find: finder(all) };
   READ.set(file, read);
   return read;
 }
 
 /** @type {(file: RecordFile, record: string) => import('./record_facts.js').Entry[]} */
-const entriesIn = (file, record) => openEntries(file).all.filter((entry) => entry.record === record);
+const entriesIn = (file, record) => openEntries(file).byRecord.get(record) ?? [];
 
 /** @type {(file: RecordFile, record: string) => boolean} */
 const hasLetter = (file, record) => entriesIn(file, record).slice(0, 1).some(isLetter);
