@@ -92,9 +92,8 @@ def consent_row(wallet: Wallet, consent: Consent) -> list[object]:
 def fetch_consent_sentence(session: Session, consent: str) -> str:
     """Fetch a consent or an exclusion by its whole id, and say what it does."""
     found, _ = call_operation(session, CONSENT, OneConsent(consent))
-    return format_consent_sentence(
-        wallet_with_display_names(session, [found.patient, *practitioners_in(found.provision)]), found
-    )
+    people = [found.patient, *practitioners_in(found.provision)]
+    return format_consent_sentence(wallet_with_display_names(session, people, with_hospitals=True), found)
 
 
 def format_consent_sentence(wallet: Wallet, consent: Consent) -> str:

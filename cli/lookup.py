@@ -75,10 +75,11 @@ def _proved_by(session: Session, text: str) -> str:
 # --- From DIDs to names -----------------------------------------------------------------------------------------------
 
 
-def wallet_with_display_names(session: Session, people: Iterable[str]) -> Wallet:
+def wallet_with_display_names(session: Session, people: Iterable[str], *, with_hospitals: bool = False) -> Wallet:
     """Return the session's wallet as it shows people, with the names that hospitals give to others among ``people``.
 
     Only use it to show text: commands do not accept these names.
+    Any hospital can give any name, so ``with_hospitals`` adds the person's: ``Dr Ben Osei (South Hospital)``.
 
     Raises:
         CareTraceError: the node is not reachable, or its response is invalid.
@@ -89,13 +90,16 @@ def wallet_with_display_names(session: Session, people: Iterable[str]) -> Wallet
             continue
         try:
             with session.view.lifted():  # The command may see the entries or consents that name these people.
-                name = fetch_person(session, did).name
+                person = fetch_person(session, did)
         except CareTraceError as error:
             if error.exit_code not in (Exit.REFUSED, Exit.NOT_FOUND):
                 raise
-            name = None  # Patients are only shown to some.
-        if name:
-            wallet.names_by_did[did] = name
+            continue  # Patients are only shown to some.
+        if person.name and with_hospitals and person.kind == "practitioner":
+            hospital = fetch_hospital_names(session).get(person.member, person.member)
+            wallet.names_by_did[did] = f"{person.name} ({hospital})"
+        elif person.name:
+            wallet.names_by_did[did] = person.name
     return wallet
 
 

@@ -267,7 +267,7 @@ def _brief_row(style: TrailStyle, act: Sequence[AnnotatedTrailEntry], columns: S
         what = f"{entry.hospital or entry.member} {what}"  # A practitioner's trail also has their hospital's acts.
     if "PATIENT" in columns:
         patient = entry.patient and entry.patient != entry.actor and f"patient {style.wallet.shown(entry.patient)}"
-        about = entry.record if len(act) == 1 and entry.record else entry.case
+        about = entry.record if len(act) == 1 and entry.record else entry.case or None
         if ids := ", ".join(filter(None, (patient, about and short_id(about)))):
             what += f" ({ids})"
     if "WHAT" in columns and entry.finding and entry.finding != "refused":

@@ -1,6 +1,7 @@
 """A terminal shows words in place of codes, hashes and names of fields. Pipes keep those."""
 
 import re
+import shlex
 from pathlib import Path
 from unittest.mock import Mock
 from zoneinfo import ZoneInfo
@@ -15,7 +16,7 @@ from cli.commands.setup import setup
 from cli.commands.study.terms import format_duo_cell
 from cli.trail_formats import format_outcome
 from tests.support.operated_nodes import Operated, operated
-from tests.support.terminal import on_screen
+from tests.support.terminal import as_if_in_a_terminal, on_screen
 
 TRANSACTION = "5f3a" * 16
 STUDY = "s-" + "a" * 52
@@ -242,6 +243,31 @@ def test_a_check_names_the_provision_that_a_consent_shows(network: Operated) -> 
     assert excluded.endswith("provision 1 does not forbid: categories imaging")
     assert "deny; category note" in piped
     assert "but 1: deny" in network.run("consent", "show", consent, "--node", "north").stdout
+
+
+def test_a_grant_names_the_hospital_of_somebody_whom_the_wallet_does_not_know(network: Operated) -> None:
+    elsewhere = ("--wallet", f"{network.folder}/amal", "--node", "south")
+    network.ask("key", "new", "amal", "--no-passphrase", *elsewhere[:2])
+    did = network.ask("practitioner", "enrol", "amal", "--role", "physician", *elsewhere)["practitioner"]
+    network.ask("staff", "name", did, "Dr Amal Haddad", "--node", "south")
+
+    screen = on_screen(network, f"consent grant --patient pia --to {did} --purpose treatment --node south")
+
+    assert screen.startswith("✓ Dr Amal Haddad (south) may read pia's records for treatment")
+
+
+def test_a_refused_read_names_the_command_that_permits_it(network: Operated) -> None:
+    (file := network.folder / "note").write_text("note")
+    network.ask("record", "add", str(file), "--patient", "pia", "--category", "note", "--node", "north")
+    read = f"record get --patient pia --as ben --purpose treatment --out {file}.read --node south"
+
+    with as_if_in_a_terminal("<stdout>", "<stderr>"):
+        refused = network.run(*read.split()).stderr
+    (grant,) = re.findall(r"caretrace (consent grant .*)", refused)
+    network.ask(*shlex.split(grant))
+
+    assert refused.startswith("✗ ben may not read pia's records for treatment: no consent covers it.")
+    assert network.run(*read.split()).exit_code == 0
 
 
 def test_doctor_lists_only_what_is_wrong_and_a_pipe_gets_every_check(shared: Operated) -> None:
