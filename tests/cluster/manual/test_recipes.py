@@ -22,9 +22,9 @@ SECTIONS = {
 SET_UP = SECTIONS["Before the first recipe"]["sh"]
 RECIPES = [title for title, blocks in SECTIONS.items() if "console" in blocks]
 ASSIGNMENT = re.compile(r"(\w+)=(\S+)")
+TRANSACTION = re.compile(r"\b[0-9a-f]{12}\b")
 VARYING = (
     r"\b[a-z]-[a-z2-7]{10}\b",
-    r"\b[0-9a-f]{12}\b",
     r"\d{4}-\d\d-\d\d",
     r"\b\d\d? [A-Z][a-z]{2}\b( \d{4})?",
     r"\d\d:\d\d(:\d\d)?",
@@ -62,7 +62,12 @@ def paste(tmp_path_factory):
 
 def words_that_stay(text):
     """A longer date moves the ends of lines and the columns of tables, so only the words count."""
-    return re.sub("|".join(VARYING), "", " ".join(text.split())).split()
+    kept = []
+    for paragraph in TRANSACTION.sub("", text).split("\n\n"):
+        words = re.sub("|".join(VARYING), "", " ".join(paragraph.split())).split()
+        # In a trail, two columns wrap side by side, so their words change places too.
+        kept += sorted(words) if paragraph.startswith("TIME (") else words
+    return kept
 
 
 def test_there_are_five_recipes_of_at_most_ten_commands():
