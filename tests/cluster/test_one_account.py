@@ -116,7 +116,7 @@ def test_after_the_letter_she_has_one_list_one_consent_one_export_and_one_erasur
         assert town.ask("patient", "activate", "south", *AS_PIA)["not_extended"] == []
 
         phone.run("location.hash = '#records/summary'")
-        phone.see("main", "2 records of North Hospital and South Hospital")
+        phone.see("#sources", "From North Hospital and South Hospital")
         assert phone.run("return document.querySelector('#gaps').hidden")
         phone.keep_downloads(tmp_path)
         phone.press("#download")

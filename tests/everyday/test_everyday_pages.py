@@ -178,8 +178,8 @@ def test_the_privacy_officer_finds_the_specialists_read_and_its_basis(pilot, pho
 def test_she_hides_an_entry_or_a_letter_keeps_her_allergy_and_undoes_it(pilot, phone, section, title, ticked, hidden):
     share(phone, "Everything")
     phone.press("nav a", "Records")
-    phone.press(f"#chart[aria-busy=false] [data-section={section}] h2")
-    phone.press(f"[data-section={section}] button.record", title)
+    phone.press(f"#chart[aria-busy=false] a[data-section={section}]")
+    phone.press(f"[data-section={section}] .entry button", title)
     phone.press("dialog .hide")
     assert ("ceftriaxone" in phone.see("#hiding")) == (section == "notes")
     phone.see("#hiding", "was recalled")

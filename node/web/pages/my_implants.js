@@ -3,6 +3,7 @@ import { parseDid, utf8 } from '../js/bytes.js';
 import { grant } from '../js/ledger.js';
 import { get } from '../js/node.js';
 import { stated, words } from '../words/words.js';
+import { rowFace } from './rows.js';
 import { html, omitted, render } from './template.js';
 import { doing, save } from './view.js';
 
@@ -12,20 +13,23 @@ import { doing, save } from './view.js';
  * @typedef {{ hospital: string, implants: Implant[], may_record: boolean, withheld: boolean, is_excluded: boolean }} Implants
  */
 
+/** @param {Implant} implant */
+export const implantName = ({ product }) => (product ? [product.name, product.strength].filter(Boolean).join(' ') : words('implants.unnamed'));
+
 /**
  * @param {any} here
  * @param {Implant} implant
  */
 function line({ names }, implant) {
-  const { product, gtin, lot, serial } = implant;
+  const { gtin, lot, serial, recalled } = implant;
   const hospital = names.hospital(implant.hospital);
-  return html`
-    <li><div>
-      <b>${product ? [product.name, product.strength].join(' ') : words('implants.unnamed')}</b>
-      ${implant.recalled ? html`<p><strong>${words(implant.possibly ? 'implants.possibly' : 'implants.recalled', { hospital })}</strong></p>` : omitted}
-      <p>${words('implants.recorded', { hospital, day: stated(implant.implanted.slice(0, 10)) })}</p>
-      <p class="soft">${words(implant.scanned ? 'implants.withSerial' : 'implants.label', { gtin, lot, serial })}</p>
-    </div></li>`;
+  return html`<li class="still">${rowFace({
+    title: implantName(implant),
+    tone: 'red',
+    deed: recalled && words(implant.possibly ? 'implants.possibly' : 'implants.recalled', { hospital }),
+    note: html`${words('implants.recorded', { hospital, day: stated(implant.implanted.slice(0, 10)) })}<br>${
+      words(implant.scanned ? 'implants.withSerial' : 'implants.label', { gtin, lot, serial })}`,
+  })}</li>`;
 }
 
 /**
@@ -53,20 +57,24 @@ function permission({ me, network, patient, names, scopes }, found, reload) {
  * @param {Implants} found
  * @param {() => Promise<void>} reload
  */
-function card(here, found, reload) {
+export function implantList(here, found, reload) {
   const { implants, withheld } = found;
   const download = () => save(utf8(JSON.stringify(found, null, 1)), 'my-implants.json', 'application/json');
   return html`
-    <details id="implants" class=${implants.length ? 'card' : 'no-print'} ?open=${implants.length > 0}>
-      <summary>${words('implants.title', { hospital: here.names.hospital(found.hospital) })}</summary>
-      <div class="stack">
-        ${implants.length ? html`<ul class="lines">${implants.map((each) => line(here, each))}</ul>` : omitted}
-        ${withheld || !implants.length ? html`<p>${words(withheld ? 'implants.withheld' : 'implants.none')}</p>` : omitted}
-        ${permission(here, found, reload)}
-        ${implants.length ? html`<p class="row no-print"><button @click=${download}>${words('implants.save')}</button> ${words('implants.apart')}</p>` : omitted}
-      </div>
-    </details>`;
+    <div id="implants" class="apart tight">
+      <h2>${words('implants.title', { hospital: here.names.hospital(found.hospital) })}</h2>
+      ${implants.length ? html`<ul class="card rows">${implants.map((each) => line(here, each))}</ul>` : omitted}
+      ${withheld || !implants.length ? html`<p>${words(withheld ? 'implants.withheld' : 'implants.none')}</p>` : omitted}
+      ${permission(here, found, reload)}
+      ${implants.length ? html`<p class="row soft no-print"><button @click=${download}>${words('implants.save')}</button> ${words('implants.apart')}</p>` : omitted}
+    </div>`;
 }
+
+/**
+ * @param {any} here
+ * @returns {Promise<Implants>}
+ */
+export const fetchImplants = ({ me, patient }) => get(me, '/v1/products/patient-implants', { patient });
 
 /**
  * Return a place that fills itself. No record waits for it.
@@ -75,7 +83,7 @@ function card(here, found, reload) {
 export function ownImplants(here) {
   const place = document.createElement('div');
   async function load() {
-    render(card(here, await get(here.me, '/v1/products/patient-implants', { patient: here.patient }), load), place);
+    render(implantList(here, await fetchImplants(here), load), place);
   }
   load().catch(() => render(html`<p class="soft">${words('implants.failed')}</p>`, place));
   return place;

@@ -1,44 +1,113 @@
-// A patient's own records.
-import { words } from '../words/words.js';
+// A patient's own records: an overview, and a page behind each of its rows. records/pages.js names them.
+//
+// The address has the page, so "Back" works. All of these pages draw one chart, so a tap asks the node nothing.
+// The chart is listed again when she comes from elsewhere, or asks for the page at which she is.
 import { Chart } from './chart/chart.js';
 import { arrivingRecords, overviewOf } from './gaps.js';
-import { ownImplants } from './my_implants.js';
+import { fetchImplants } from './my_implants.js';
 import { RecordFile } from './record_list.js';
-import { doing, h, nothing } from './view.js';
+import { fetchNewest } from './records/news.js';
+import { headOf, pageOf } from './records/pages.js';
+import { omitted, render } from './template.js';
+import { h } from './view.js';
 
-/** Why a patient's own records are opened: by the patient, or by who acts for them. A permit covers one chart. */
+/** @typedef {import('./records/pages.js').View} View */
+
+/**
+ * Why a patient's own records are opened: by the patient, or by who acts for them. A permit covers one chart.
+ * @type {(here: any) => (batch: { chart?: string }[]) => Promise<unknown[]>}
+ */
 export const ownPurpose = ({ me, patient }) => async (batch) => [...new Set(batch.map(({ chart }) => chart))]
   .map((did) => [batch.filter(({ chart }) => chart === did), patient === me.did ? 'PATRQT' : 'FAMRQT', null]);
 
+/** @type {WeakMap<object, OwnRecords>} For the records that somebody has opened: what was shown last. */
+const lastShown = new WeakMap();
+
+/** @param {any} here */
 export async function show(here) {
-  const { names, patient } = here;
+  const { names, patient, opened } = here;
+  const last = lastShown.get(opened);
+  if (last?.leadsTo(here)) return last.turnTo(here);
   const [overview] = await Promise.all([overviewOf(here, patient), names.lookPatients([patient])]);
-  return [
-    h('div', { class: 'row spread' }, h('h1', {}, words('page.records')),
-      h('a', { class: 'button no-print', id: 'download', href: '#take' }, words('records.download'))),
-    names.hasPatient(patient) && h('p', { id: 'whose', 'data-on-each-sheet': true }, names.patient(patient)),
-    ...arrivingRecords(here, patient, overview, (current) => records(here, current)),
-    ownImplants(here),
-  ];
+  const records = new OwnRecords(here, overview);
+  lastShown.set(opened, records);
+  return records.place;
 }
 
-function records(here, overview) {
-  const { patient } = here;
-  const { custodians: keepers, has_copies: hasCopies } = overview;
-  if (!keepers.length) return [!overview.incomplete && nothing(words('records.none'))];
-  const file = new RecordFile(here, patient, ownPurpose(here), overview);
-  const chart = file.kinds.length > 0 && new Chart(file, { isPlain: true });
-  // The tab and the link on Home ask for the summary.
-  if (chart && here.argument === 'summary') chart.open();
-  else if (chart) chart.resume();
-  if (chart) chart.loadRecalls();
-  const wrong = doing(async () => {
-    const { askAnything, prepare } = await import('./request_forms.js');
-    await prepare();
-    askAnything(here, 'correction');
-  });
-  return [chart && chart.place,
-    h('div', { class: 'row' },
-      hasCopies && h('a', { class: 'button', href: '#copies' }, words('page.copies')),
-      h('button', { class: 'plain', id: 'wrong-or-missing', onclick: wrong }, words('records.wrong')))];
+class OwnRecords {
+  place = h('div', { id: 'own-records' });
+  #head = h('div');
+  /** `here` at the present address. Its `go` and `show` work only there. */
+  #at;
+  #patient;
+  /** @type {View} */
+  #view;
+  /** @type {Chart | undefined} */
+  #chart;
+
+  /**
+   * @param {any} here
+   * @param {import('./gaps.js').Overview} first
+   */
+  constructor(here, first) {
+    this.#at = here;
+    this.#patient = here.patient;
+    const lasting = Object.create(here, {
+      go: { value: (/** @type {string[]} */ ...to) => this.#at.go(...to) },
+      show: { value: () => this.#at.show() },
+    });
+    this.#view = {
+      address: here.argument,
+      query: '',
+      years: Infinity,
+      update: (changes) => {
+        Object.assign(this.#view, changes);
+        this.#chart?.redraw();
+      },
+      loadImplants: () => fetchImplants(lasting).catch(() => null).then((implants) => this.#view.update({ implants })),
+    };
+    const whose = here.names.hasPatient(here.patient) && h('p', { id: 'whose', 'data-on-each-sheet': true }, here.names.patient(here.patient));
+    this.place.append(this.#head, whose || '', ...arrivingRecords(lasting, here.patient, first, (overview) => [this.#open(lasting, overview)]));
+    this.#view.loadImplants();
+  }
+
+  /**
+   * Whether she has gone from one of these pages to another.
+   * @param {any} here
+   */
+  leadsTo({ patient, argument }) {
+    return this.place.isConnected && patient === this.#patient && argument !== this.#view.address && this.#chart?.isStarted;
+  }
+
+  /** @param {any} here */
+  turnTo(here) {
+    this.#at = here;
+    this.#view.update({ address: here.argument });
+    return this.place;
+  }
+
+  /**
+   * @param {any} here
+   * @param {any} overview
+   */
+  #open(here, overview) {
+    const file = new RecordFile(here, this.#patient, ownPurpose(here), overview);
+    const chart = new Chart(file, { drawPlain: (contents, parts) => {
+      // A chart that more records have replaced may still be reading.
+      if (this.#view.file !== file) return omitted;
+      const page = pageOf(contents, this.#view, parts);
+      this.place.dataset.shown = this.#view.address;
+      render(headOf(page), this.#head);
+      return [parts.notices, page.body, parts.progress];
+    } });
+    this.#chart = chart;
+    this.#view.update({ file });
+    // Each read is a line in her trail, and the list of all records needs none.
+    if (this.#view.address) chart.open();
+    else chart.resume();
+    chart.loadRecalls();
+    // Without this list, a record is new by its own date.
+    fetchNewest(here.me, overview.charts ?? [this.#patient]).catch(() => undefined).then((newest) => this.#view.update({ newest }));
+    return chart.place;
+  }
 }

@@ -38,6 +38,13 @@ export const rowFace = ({ title, badge, aside, deed, note, end, tone = '' }) => 
 export const linkRow = (attributes, row) => h('a', attributes, rowFace(row));
 
 /**
+ * A row that opens something in front of the page.
+ * @param {() => void} open
+ * @param {Row} row
+ */
+export const buttonRow = (open, row) => html`<button class="row-button" aria-haspopup="dialog" @click=${open}>${rowFace(row)}</button>`;
+
+/**
  * A card of links and folds, below its heading. Nothing if it has no row.
  * @param {unknown[]} rows
  * @param {{ heading?: string, id?: string, isAlarm?: boolean }} [options]

@@ -204,12 +204,12 @@ function dataFold(file, record, more) {
 }
 
 /**
- * The actions and the fold below a letter.
+ * The actions and the fold below a letter or a result.
  * @param {RecordFile} file
  * @param {string} record
  * @param {string[]} copies Other records with the same text.
  */
-function belowLetter(file, record, copies) {
+export function recordFoot(file, record, copies) {
   const opened = file.here.opened.get(record);
   const resource = resourceShown(opened.content);
   const original = resource && isDerived(resource) ? originalOf({ resource }) : '';
@@ -242,7 +242,7 @@ function openLetter(file, [record, ...copies], told) {
     isOwn: file.patient === me.did,
     drawOther,
     above: null,
-    below: belowLetter(file, record, copies),
+    below: recordFoot(file, record, copies),
   });
 }
 

@@ -101,6 +101,8 @@ export function shortDay(moment) {
   const isThisYear = new Date(moment).getFullYear() === new Date().getFullYear();
   return dated(moment, { day: 'numeric', month: 'short', year: isThisYear ? undefined : 'numeric' });
 }
+/** "2 Feb", where the year goes without saying. */
+export const dayAndMonth = (moment) => dated(moment, { day: 'numeric', month: 'short' });
 export const time = (moment) => dated(moment, { dateStyle: 'medium', timeStyle: 'short' });
 /** A birth date is the same day in every time zone. */
 export const birthday = (date) => (date.length === 10 ? day(`${date}T12:00`) : stated(date));

@@ -204,8 +204,8 @@ def add_allergy(pia: Patient, name: str) -> str:
 
 def ask_to_hide(phone: Browser, allergy: str) -> None:
     phone.press("nav a", "Records")
-    phone.press("#chart[aria-busy=false] [data-section=allergies] h2")
-    phone.press("[data-section=allergies] .record", allergy)
+    phone.press("#chart[aria-busy=false] a[data-section=allergies]")
+    phone.press("[data-section=allergies] .entry button", allergy)
     phone.press("dialog .hide")
     phone.see("#hiding")
 

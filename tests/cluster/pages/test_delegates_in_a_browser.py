@@ -102,7 +102,7 @@ def test_a_physician_opens_the_pages_of_a_patient_for_whom_they_act(network: Run
         assert SAID in open_row(his, ".emergency")
         check(his, NOT_CLOSE)
         his.press("nav a", "Records")
-        his.press("#chart[aria-busy=false] [data-section=results] h2")
+        his.press("#chart[aria-busy=false] a[data-section=results]")
         his.see("#chart[aria-busy=false] [data-section=results] .entry")
         his.press("nav a", "Sharing")
         his.press("#let-in")

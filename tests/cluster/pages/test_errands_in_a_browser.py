@@ -88,8 +88,8 @@ def enter_tour(network: RunningNetwork, pc: Browser, phone: Browser) -> Doors:
 def open_allergy(phone: Browser, name: str) -> None:
     phone.press("nav a", "Records")
     phone.see(f"{LOADED} [data-section=medicines]", "Recalled: Metformin")
-    phone.press("[data-section=allergies] summary")
-    phone.press("[data-section=allergies] .record", name)
+    phone.press("a[data-section=allergies]")
+    phone.press("[data-section=allergies] .entry button", name)
 
 
 def dispute_an_allergy(phone: Browser) -> None:
@@ -276,8 +276,9 @@ def find_her_own_records(phone: Browser) -> None:
     phone.see(f"{LOADED} [data-section=questionnaires]")
     assert phone.run("return document.documentElement.scrollHeight") < 2 * PHONE[1]
     assert phone.run("return document.querySelector('#download').getBoundingClientRect().bottom") < PHONE[1] / 2
-    phone.press("[data-section=results] summary")
-    check_both_sizes(phone, {"[data-section=results]": "Potassium"})
-    assert "Housing" not in phone.see("[data-section=results]")
+    phone.press("a[data-section=results]")
+    check_both_sizes(phone, {"section[data-section=results]": "Potassium"})
+    assert "Housing" not in phone.see("section[data-section=results]")
+    phone.press("#back")
     phone.press("#download")
     check_both_sizes(phone, {"main section:first-of-type .main": "PDF"})

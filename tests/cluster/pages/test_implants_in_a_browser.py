@@ -42,6 +42,7 @@ def test_a_device_goes_from_the_pharmacy_through_the_theatre_to_its_patient(tmp_
 
         sign_in(phone, pages, network, "pia")
         phone.press("nav a[href^='#records']")
+        phone.press("a[data-section=devices]")
         phone.see("#implants-allowed")
         phone.see("#implants li", "Hip stem")
         check(phone)

@@ -110,6 +110,7 @@ def test_a_guardian_asks_in_german_and_gets_each_answer(network: RunningNetwork,
         phone.press("nav a", "Akte")
         open_allergies(phone)
         assert ("Latex" not in phone.see("#chart[aria-busy=false]", "Penicillin")) == is_erased
+        phone.press("#back")
         phone.press("#wrong-or-missing")
         phone.write("dialog textarea", "Kim verträgt keine Nüsse.")
         phone.press("#request button")
@@ -190,9 +191,8 @@ def complain(phone: Browser) -> None:
 
 
 def open_allergies(phone: Browser) -> None:
-    phone.see("#chart[aria-busy=false]")
-    if phone.run("return document.querySelector('details[data-section=allergies]:not([open])') !== null"):
-        phone.press("[data-section=allergies] summary")
+    phone.press("#chart[aria-busy=false] a[data-section=allergies]")
+    phone.see("section[data-section=allergies]")
 
 
 def confirm_erasure(phone: Browser) -> None:
@@ -210,7 +210,7 @@ def ask_about(phone: Browser, title: str, button: str, words: str) -> None:
     phone.press("nav a[href^='#records']")
     phone.see("#chart[aria-busy=false]")
     open_allergies(phone)
-    phone.press("button.record", title)
+    phone.press(".entry button", title)
     phone.see(f"dialog {button}")
     check(phone)
     phone.press(f"dialog {button}")

@@ -70,7 +70,7 @@ def test_who_has_lost_their_phone_sees_their_old_data_again(network: RunningNetw
         phone.see("#said", "Everything is as before")
         assert SAID in open_row(phone, ".emergency")
         phone.press("nav a", "Records")
-        phone.press("[data-view=records]")
+        phone.press("#all-records")
         phone.press("[data-kind=laboratory] .show")
         phone.see("[data-kind=laboratory] tbody th")
         phone.press("nav a", "Account")

@@ -379,7 +379,7 @@ def test_the_first_pages_about_a_patient_with_1000_records_load_at_most_100_kb_b
         network.settle()
         sign_in(browser, nodes["north"]["pages"], "patient")
         loaded["own first page"] = open_again(browser, nodes["north"]["pages"], "[data-came=read]")
-        loaded["own records"] = open_again(browser, f"{nodes['north']['pages']}#records", "#open-summary")
+        loaded["own records"] = open_again(browser, f"{nodes['north']['pages']}#records", "[data-kind]")
     record_property("loaded", loaded)
 
     assert max(loaded.values()) <= 100_000, loaded

@@ -261,14 +261,6 @@ test('a search finds a file by its name, and calls it so', async () => {
   assert.match(searched({ summary: page }, 'potassium').found.join('|'), /^Discharge letter\.txt.*Please check/);
 });
 
-test('a patient finds a test by the lay name that her summary shows', async () => {
-  const haemoglobin = result({ code: { text: 'Haemoglobin', coding: [{ system: 'http://loinc.org', code: '718-7' }] } });
-  const [patient, clinician] = [await pageOf([haemoglobin], 0, { isPlain: true }), await pageOf([haemoglobin])];
-
-  assert.match(searched(patient, 'oxygen carrier').found.join('|'), /^Oxygen carrier in the blood \(Haemoglobin\)/);
-  assert.deepEqual(searched(clinician, 'oxygen carrier').found, []);
-});
-
 test('a saved record has the extension of its content or media type, and never one that runs', async (context) => {
   const saved = [];
   context.mock.method(document.defaultView.HTMLAnchorElement.prototype, 'click', function click() { saved.push(this.download); });
@@ -344,14 +336,6 @@ test('the timeline has a lane for each hospital, and leaves out only what never 
   assert.deepEqual(lanesOf(Infinity), [['North', 'operation 12-12', 'stay 2-50'], ['South', 'stay 97-98', 'letter 50-50']]);
   assert.deepEqual(lanesOf(1), [['South', 'stay 91-98']]);
   assert.deepEqual([events.length, events.at(-1).title, events.at(-1).start], [5, 'Appendectomy', '']);
-});
-
-test('a patient gets one column with plain names, plots, and the blood group among the results', async () => {
-  const page = await pageOf(bundle.entry.slice(1).map(({ resource }) => resource), 0, { isPlain: true });
-  assert.equal(page.summary.all('.column').length, 1);
-  assert.deepEqual(placesOf(plotOf(page, 'Clotting cells (Platelets)')), ['below']);
-  assert.match(page.line('Blood group (ABO'), /O Rh negative/);
-  assert.match(page.line('Penicillin') + page.line('MRSA'), /Anaphylaxis.*isolate/);
 });
 
 const range = (low, high, more) => ({ low: { value: low }, high: { value: high }, ...more });

@@ -70,13 +70,6 @@ test('an omitted medicine stands under its list, and a ward order under its stay
   assert.match(text, /Not on the list of 17 Dec 2026 \(North\) .* Warfarin .* orders of earlier stays \(1\) .* During the stay at North, 10 Dec 2026 to 17 Dec 2026 .* Heparin/);
 });
 
-test('the patient is told to ask about the medicines that a list lacks, each with its reason', async () => {
-  const omitted = listed('Digoxin', BEFORE, { status: 'unknown', extension: [mark('omitted', DISCHARGE)] });
-  const { text, entries } = await seen([south(listed('Warfarin', BEFORE)), north(STAY), north(omitted), north(listed('Apixaban', DISCHARGE))], { isPlain: true });
-  assert.deepEqual(entries.map(({ name, group }) => [name, group]), [['Apixaban', 'current'], ['Warfarin', 'unlisted'], ['Digoxin', 'unlisted']]);
-  assert.match(text, /Ask your doctor or pharmacist today .* Warfarin .* Not on the list .* Digoxin .* Not on the list/);
-});
-
 test('the search repeats the warning of a medicine, and does not call it current', async () => {
   const { page } = await openChart([south(listed('Warfarin', BEFORE)), north(STAY), north(listed('Apixaban', DISCHARGE))]);
   Object.assign(page.all('input')[0], { value: 'warfarin' }).happens('input');

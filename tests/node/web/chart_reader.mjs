@@ -14,9 +14,9 @@ const categoryOf = ({ resourceType = '' }) => Object.entries(CATEGORIES).find(([
 /**
  * Open the summary of some records, each `{hospital, content}` with a resource or a text, and perhaps its own `record`, `category` and file `details`.
  * The `silent` hospital hands nothing over, each category has `unopened` more records, and `incomplete` are the node's gaps.
- * `Drawing` is another version of the chart's class.
+ * `drawPlain` draws a patient's page. `Drawing` is another version of the chart's class.
  */
-export async function openChart(records, { silent, refusal = 'custodian.unreachable', unopened = 0, incomplete, scope, copies, recalls = [], isPlain, Drawing = Chart } = {}) {
+export async function openChart(records, { silent, refusal = 'custodian.unreachable', unopened = 0, incomplete, scope, copies, recalls = [], drawPlain, Drawing = Chart } = {}) {
   const rows = records.map(({ hospital, content, record, category, ...listed }, place) =>
     ({ record: record ?? `r-${place}`, custodian: hospital, category: category ?? categoryOf(content), earlier: [], ...listed }));
   const kinds = [...new Set(rows.map(({ category }) => category))]
@@ -30,7 +30,7 @@ export async function openChart(records, { silent, refusal = 'custodian.unreacha
   const refuse = () => Promise.reject(Object.assign(new Error(), { code: refusal }));
   const file = new RecordFile(here, 'did:key:otto', refuse, { kinds, incomplete });
   file.recalls = { recalls, unanswered: [] };
-  const chart = new Drawing(file, { isPlain });
+  const chart = new Drawing(file, { drawPlain });
   // Drawing takes most of the time, so the steps between the first record and the last are left out.
   const draw = file.onChange;
   file.onChange = () => {};

@@ -11,19 +11,24 @@ import { drawWarnings } from './banner.js';
 import { Contents } from './contents.js';
 import { linesOf } from './lines.js';
 import { matches } from './matches.js';
-import { absenceOf, restOf, sectionOf } from './sections.js';
+import { PLAIN_ORDER, plainSection } from './plain.js';
+import { absenceOf, earlierMedicines, restOf, sectionOf } from './sections.js';
 import { lastStayPanel } from './stay.js';
 import { tablesOf } from './tables.js';
 import { timeline } from './timeline.js';
 
 /** @typedef {import('./contents.js').RecordFile} RecordFile */
 /** @typedef {{ record: string, category: string, paperwork?: boolean }} ListedRecord */
+/**
+ * @typedef {object} Parts What a patient's pages take from the chart.
+ * @property {unknown} notices Failures, and that more records have arrived.
+ * @property {unknown} progress
+ * @property {unknown} lists All records by kind.
+ */
 
 const VIEWS = ['summary', 'timeline', 'records'];
 // These are opened before all others. Alerts are filed as documents, and inherited diseases as genetics.
 const URGENT = ['allergy', 'medication', 'condition', 'genetics', 'device', 'document'];
-const EARLIER_GROUPS = ['stopped', 'admission', 'ward'];
-const PLAIN_ORDER = ['alerts', 'allergies', 'medicines', 'results', 'problems', 'immunisations', 'devices', 'procedures', 'notes', 'questionnaires'];
 /** @type {WeakMap<object, Set<string>>} For the records that somebody has opened: the patients whose chart they have opened. */
 const openCharts = new WeakMap();
 
@@ -62,15 +67,18 @@ export class Chart {
   /** @type {{ newest?: string } | undefined} The overview of the summary, once all its records were tried. */
   #loaded;
   #contents;
+  #drawPlain;
   /** @type {unknown} A screen reader repeats an alert that is made again, so typing must not do that. */
   #troubles = omitted;
 
   /**
    * @param {RecordFile} file
-   * @param {{ isPlain?: boolean }} options `isPlain`: for a patient, in one column and without a banner.
+   * @param {{ drawPlain?: (contents: Contents, parts: Parts) => unknown }} options A patient's pages draw the contents themselves.
    */
-  constructor(file, { isPlain = false } = {}) {
+  constructor(file, { drawPlain } = {}) {
+    const isPlain = Boolean(drawPlain);
     this.#file = file;
+    this.#drawPlain = drawPlain;
     document.defaultView?.addEventListener('beforeprint', stampPrintout);
     this.#lists = recordSections(file);
     this.place.classList.add(isPlain ? 'plain' : 'dense');
@@ -97,6 +105,15 @@ export class Chart {
   async loadRecalls() {
     this.#file.recalls = await recallsOf(this.#file, this.#contents.isPlain);
     if (Object.values(this.#file.recalls).some((told) => told.length)) this.#file.onChange();
+  }
+
+  get isStarted() {
+    return this.#state.isStarted;
+  }
+
+  /** Draw the same contents again. */
+  redraw() {
+    this.#update({});
   }
 
   /** Read the allergies, and nothing else. */
@@ -185,12 +202,18 @@ export class Chart {
     const hasNewer = this.#loaded && this.#loaded.newest !== this.#file.overview.newest;
     contents.phase = isOpening ? 'loading' : this.#loaded && !hasNewer ? 'loaded' : 'closed';
     contents.openOlder = (categories, options) => this.#opening(() => this.#readOlder(categories, options));
-    const shown = !isStarted ? 'records' : query.trim() ? 'matches' : view;
-    if (!contents.isPlain) drawWarnings(contents, this.warnings);
     this.place.setAttribute('aria-busy', String(isOpening));
-    render(html`<p class="printed" data-listed=${time(this.#listedMs)}></p>${isStarted ? this.#toolbar(shown) : this.#invitation()}${
-      hasNewer ? html`<p><button class="main" id="newer" @click=${refresh(this.#file)}>${words('gap.arrived')}</button></p>` : omitted}${
-      problem ? html`<p class="card alarm" role="alert">${problem}</p>` : omitted}${isStarted ? this.#troubles : omitted}${
+    const stamp = html`<p class="printed" data-listed=${time(this.#listedMs)}></p>`;
+    const notices = html`${hasNewer ? html`<p><button class="main" id="newer" @click=${refresh(this.#file)}>${words('gap.arrived')}</button></p>` : omitted}${
+      problem ? html`<p class="card alarm" role="alert">${problem}</p>` : omitted}${isStarted ? this.#troubles : omitted}`;
+    if (this.#drawPlain) {
+      const again = isStarted && !isOpening && !this.#loaded ? html`<p>${this.#button()}</p>` : omitted;
+      render([stamp, this.#drawPlain(contents, { notices: [notices, again], progress: this.#progress, lists: this.#lists })], this.place);
+      return;
+    }
+    const shown = !isStarted ? 'records' : query.trim() ? 'matches' : view;
+    drawWarnings(contents, this.warnings);
+    render(html`${stamp}${isStarted ? this.#toolbar(shown) : this.#invitation()}${notices}${
       shown === 'summary' ? summaryOf(contents) : omitted}${
       shown === 'timeline' ? timeline(contents, years, (chosen) => this.#update({ years: chosen })) : omitted}${
       shown === 'matches' ? matches(contents, query) : omitted}<div class="kinds" ?hidden=${shown !== 'records'}>${this.#lists}</div>`, this.place);
@@ -219,8 +242,8 @@ export class Chart {
       html`<button data-view=${view} aria-pressed=${view === shown} @click=${() => this.#update({ view, query: '' })}>${words(`chart.view.${view}`)}</button>`)}</div>${
       this.#progress}${isOpening || this.#loaded ? omitted : this.#button()}<input type="search" id="search-records" autocomplete="off" spellcheck="false" maxlength="200"
       aria-label=${words('matches.search')} placeholder=${words('matches.search')} .value=${query} @input=${search}><button id="refresh-chart"
-      ?hidden=${this.#contents.isPlain} @click=${refresh(this.#file)}>${words('chart.refresh', { time: time(this.#listedMs) })}</button><button id="print-chart"
-      ?hidden=${this.#contents.isPlain} @click=${() => print()}>${words('chart.print')}</button></div>`;
+      @click=${refresh(this.#file)}>${words('chart.refresh', { time: time(this.#listedMs) })}</button><button id="print-chart"
+      @click=${() => print()}>${words('chart.print')}</button></div>`;
   }
 }
 
@@ -237,45 +260,23 @@ function troublesOf({ file, summary: { warning } }) {
 }
 
 /**
- * A medicine that a newer list lacks is a question for the patient to ask, and never advice to stop.
- * @param {import('./contents.js').Line} line
- */
-function asQuestion(line) {
-  if (!line.isUnlisted && line.group !== 'omitted') return line;
-  const reason = line.heading ? [line.heading] : [];
-  return { ...line, group: 'unlisted', heading: words('plain.askToday'), notes: [...reason, ...line.notes], stressed: [...reason, ...line.stressed] };
-}
-
-/**
- * A section for a patient, to whom the answers of a questionnaire are no test results.
- * @param {Contents} contents
- * @param {string} id
- */
-function plainSection(contents, id) {
-  if (id === 'questionnaires') return { id, leftOut: [], lines: contents.section('results').lines.filter(({ group }) => group === 'history').map((line) => ({ ...line, group: '' })) };
-  const section = contents.section(id);
-  if (id === 'medicines') return { ...section, lines: section.lines.map(asQuestion) };
-  return { ...section, lines: section.lines.filter(({ group }) => id !== 'results' || group !== 'history') };
-}
-
-/**
- * The medicines, with the current problems before the earlier ones. After a stay without a list, its ward orders may be all that is known.
+ * The medicines, with the current problems before the earlier ones.
  * @param {Contents} contents
  */
 function medicinesAndProblems(contents) {
   const medicines = contents.section('medicines');
   const problems = sectionOf(contents, contents.section('problems'));
-  const earlier = medicines.lines.filter(({ group, mark }) => EARLIER_GROUPS.includes(group) && !mark);
+  const earlier = earlierMedicines(contents, medicines);
   const lines = medicines.lines.filter((line) => !earlier.includes(line));
-  if (!earlier.length || !lines.length || contents.summary.missingList) return [sectionOf(contents, medicines), problems];
+  if (!earlier.length) return [sectionOf(contents, medicines), problems];
   return [sectionOf(contents, { ...medicines, lines }), problems,
     html`<section class="panel" data-section="medicines"><h2>${words('chart.earlierMedicines')}</h2>${tablesOf(contents, earlier, 'medicines')}</section>`];
 }
 
 /** @param {Contents} contents */
 export function summaryOf(contents) {
-  if (contents.isPlain) {
-    const sections = PLAIN_ORDER.map((id) => [sectionOf(contents, plainSection(contents, id)), contents.isOnPaper && id === 'medicines' ? lastStayPanel(contents) : omitted]);
+  if (contents.isOnPaper) {
+    const sections = PLAIN_ORDER.map((id) => [sectionOf(contents, plainSection(contents, id)), id === 'medicines' ? lastStayPanel(contents) : omitted]);
     return html`<div class="column">${sections}${sourcesOf(contents)}</div>`;
   }
   // The banner has the blood group.
@@ -293,7 +294,7 @@ export function summaryOf(contents) {
  * What the summary is made from, and what is not loaded. Its standing limits are folded, except on paper.
  * @param {Contents} contents
  */
-function sourcesOf(contents) {
+export function sourcesOf(contents) {
   const { records, hospitals, file } = contents;
   const categories = file.kinds.map(({ category }) => category);
   const lacking = categories.filter((each) => contents.unopened(each)).map((each) => `${words(`kind.${each}`)} (${contents.unopened(each)})`);

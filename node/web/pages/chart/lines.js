@@ -27,13 +27,21 @@ const PLAIN_NAMES = Object.entries({
 });
 
 /**
+ * The name by which patients know a test; empty for most.
+ * @param {string[]} codes
+ */
+export function layName(codes = []) {
+  const [name] = PLAIN_NAMES.find(([, known]) => known.split(' ').some((code) => codes.includes(code))) ?? [];
+  return name ? words(`plain.test.${name}`) : '';
+}
+
+/**
  * Return a title as a patient reads it: after the lay name of its test, if there is one.
  * @param {string} title
  * @param {string[]} codes
  */
 export function plainTitle(title, codes = []) {
-  const [name] = PLAIN_NAMES.find(([, known]) => known.split(' ').some((code) => codes.includes(code))) ?? [];
-  return name ? `${words(`plain.test.${name}`)} (${title})` : title;
+  return layName(codes) ? `${layName(codes)} (${title})` : title;
 }
 
 /**

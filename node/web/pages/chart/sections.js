@@ -1,16 +1,40 @@
 // A section of the chart: what it lacks, its lines, and what it has folded.
-import { hasWords, words } from '../../words/words.js';
+import { words } from '../../words/words.js';
 import { html, omitted } from '../template.js';
 import { doing } from '../view.js';
 import { formatRecall } from './annotations.js';
 import { implantGaps, scannedImplants } from './implants.js';
 import { dateOf, linesOf, markOf, recordOpener, textOpener } from './lines.js';
+import { plainSectionTitle } from './plain.js';
 import { COLUMNS, tablesOf } from './tables.js';
 
 /** @typedef {import('./contents.js').Contents} Contents */
 /** @typedef {import('./contents.js').Section} Section */
 
 const VISIT_GROUPS = ['unknownStay', 'pastStay', 'cancelledVisit'];
+const EARLIER_GROUPS = ['stopped', 'admission', 'ward'];
+
+/**
+ * The medicines that may stand apart from the current ones. After a stay without a list, its ward orders may be all that is known.
+ * @param {Contents} contents
+ * @param {Section} medicines
+ */
+export function earlierMedicines(contents, { lines }) {
+  const earlier = lines.filter(({ group, mark }) => EARLIER_GROUPS.includes(group) && !mark);
+  return earlier.length === lines.length || contents.summary.missingList ? [] : earlier;
+}
+
+/**
+ * Whether a section has a line or a gap, or anything else to say.
+ * @param {Contents} contents
+ * @param {Section} section
+ */
+export function hasContent(contents, section) {
+  const { id, lines, narratives = [], leftOut, isUnknown } = section;
+  const { needsNotice, older, delayed, unread, isShared } = contents.lacks(id);
+  const hasGap = isUnknown || needsNotice || older > 0 || delayed > 0 || unread > 0 || !isShared;
+  return hasGap || [lines, narratives, leftOut, remarksOf(contents, section)].some(({ length }) => length);
+}
 
 /**
  * What keeps a section from being complete. The box above the chart says it in colour, and so do only the allergies.
@@ -84,22 +108,16 @@ export function restOf(contents, { leftOut }) {
  * @param {Section} section
  */
 export function sectionOf(contents, section) {
-  const { id, lines, leftOut, isUnknown } = section;
+  if (!hasContent(contents, section)) return omitted;
+  const { id, lines } = section;
   const [lacks, remarks] = [contents.lacks(id), remarksOf(contents, section)];
-  if (!lines.length && !section.narratives?.length && !leftOut.length && !isUnknown && !lacks.needsNotice && !lacks.older && !lacks.delayed && !lacks.unread && lacks.isShared && !remarks.length) return omitted;
-  const title = words(contents.isPlain && hasWords(`plain.section.${id}`) ? `plain.section.${id}` : `chart.section.${id}`);
+  const title = contents.isPlain ? plainSectionTitle(id) : words(`chart.section.${id}`);
   const layout = id === 'questionnaires' ? 'results' : id;
   const isRow = (/** @type {import('./contents.js').Line} */ { passage, isDenial }) => layout in COLUMNS && passage === undefined && !isDenial;
   const body = html`${gapsOf(contents, section)}${remarks}${tablesOf(contents, lines.filter(isRow), layout)}${listsOf(contents, lines.filter((line) => !isRow(line)), id)}${
     narrativeLinks(contents, section)}${restOf(contents, section)}${olderOf(contents, lacks, id === 'alerts' ? 'chart.olderAlerts' : 'chart.older')}${
     hasScanned(contents, id) ? implantGaps(contents.file.here.names, contents.recalls) : omitted}`;
-  if (!contents.isPlain || contents.isOnPaper || !globalThis.matchMedia?.('(max-width: 40rem)').matches) return html`<section class="panel" data-section=${id}><h2>${title}</h2>${body}</section>`;
-  // On a phone, a patient's sections are a menu. What is dangerous or recalled stays in sight.
-  const count = lines.filter(({ group, isDenial }) => !['stopped', 'unlisted', 'planned', 'given', 'single', 'ward', 'admission', 'cancelled', ...VISIT_GROUPS].includes(group) && !isDenial).length;
-  const urgent = [...lines.filter(({ mark }) => mark === 'danger').map((line) => line.title), ...id === 'medicines' ? contents.recalls.recalls.map(formatRecall) : []];
-  const hasQuestion = lines.some(({ group }) => group === 'unlisted');
-  return html`<details class="panel group menu-item" data-section=${id} ?open=${hasQuestion}><summary><h2>${title}</h2><span class="note">${count || ''}${count && lacks.older ? '+' : ''}</span>${
-    urgent.length ? html`<small>${[...new Set(urgent)].join(' · ')}</small>` : omitted}</summary>${body}</details>`;
+  return html`<section class="panel" data-section=${id}><h2>${title}</h2>${body}</section>`;
 }
 
 /**
@@ -124,7 +142,7 @@ const hasScanned = (contents, id) => id === 'devices' && !contents.isPlain;
  * @param {Contents} contents
  * @param {Section} section
  */
-function remarksOf(contents, { id }) {
+export function remarksOf(contents, { id }) {
   if (id === 'notes' && contents.summary.documents.length) return [html`<p class="note" id="not-summarised">${words('chart.notSummarised')}</p>`];
   if (hasScanned(contents, id)) return [scannedImplants(contents.file.here.names, contents.recalls)];
   if (id !== 'medicines') return [];

@@ -138,17 +138,18 @@ function resultLine(same, ofTest) {
   const isPregnancy = !newer && saysPregnant(item) && !(yearsOld(item, item.now) > PREGNANCY_YEARS);
   const wasCritical = isNormal(item) ? earlier.filter((each) => each.isCritical)
     .map((each) => words('chart.wasCritical', { value: amountOf(each), flag: each.flag || each.wholeFlag, day: sourceWords(item, each) })) : [];
+  const trend = !isLasting(item) && !(wasCritical.length && earlier[0].isCritical) && trendOf(item, earlier[0]);
   const sources = same.flatMap((each) => [each, ...each.repeats]);
   const isQuiet = !mark && !wasCritical.length && !item.susceptibility && !item.isolate && !isPregnancy && !remarks.length && !isLasting(item) && !item.isFuture && !item.unknown.length;
   const isInRange = isJudged && !(item.parts ?? [item]).some(({ lacksLimits }) => lacksLimits);
   const group = isQuiet && isInRange ? 'usual' : isQuiet && item.isHistory ? 'history' : '';
   return line([...sources, ...earlier.flatMap((each) => [each, ...each.repeats])].flatMap((each) => each.parts ?? [each]), {
-    title, value: amountOf(item), flag: flag || item.susceptibility, range, mark, group, hospitals: unique(sources.map(({ hospital }) => hospital)).sort(), moment: item.when,
+    title, value: amountOf(item), flag: flag || item.susceptibility, range, trend, mark, group, hospitals: unique(sources.map(({ hospital }) => hospital)).sort(), moment: item.when,
     date: localTimeOf(item.resource) && `${dayWords(item.when)}, ${localTimeOf(item.resource)}`,
     isolate: item.isolate, order: string(list(item.resource.identifier)[0]?.value), ownRecords: sources.map(({ record }) => record),
     isProse: !range && (item.value.text.includes('\n') || item.value.text.length > VALUE_LETTERS_MAX),
     rank: RANKS[group || (isCritical && !newer ? 'critical' : mark && Number.isNaN(item.at) ? 'undated' : 'other')],
-    notes: [...doubts, origin, ...remarks, ...wasCritical, !isLasting(item) && !(wasCritical.length && earlier[0].isCritical) && trendOf(item, earlier[0]), newer && words('chart.newer', { value: amountOf(newer), day: sourceWords(item, newer) })],
+    notes: [...doubts, origin, ...remarks, ...wasCritical, trend, newer && words('chart.newer', { value: amountOf(newer), day: sourceWords(item, newer) })],
     stressed: [...doubts, ...remarks, ...wasCritical],
     sentWith: sources.flatMap((each) => each.parts ?? [each]).flatMap(({ resource, report }) => [resource, report]),
     isWarning: isPregnancy, codes: item.codes, test: item.test, isBloodGroup: isLasting(item), series: seriesOf([item, ...earlier]), history: () => seriesOf(ofTest),

@@ -62,18 +62,19 @@ export const plottable = ({ points }) =>
 /**
  * Return the bands and dots of a small plot for the series in the unit of the first; null if it would show nothing.
  * @param {Series[]} all
+ * @param {{ width: number, height: number, margin: number }} size
  */
-export function smallPlot(all) {
+export function smallPlot(all, { width, height, margin } = { width: WIDTH, height: HEIGHT, margin: MARGIN }) {
   const series = all.filter(({ unit }) => unit === all[0].unit);
   const lines = series.map(plottable).filter(({ length }) => length);
   const limits = series.flatMap(({ band }) => [band.low, band.high]).filter((limit) => limit !== undefined);
   if (!lines.some(({ length }) => length > (limits.length ? 0 : 1))) return null;
-  const across = scale(lines.flat().map(({ at }) => at), MARGIN, WIDTH - MARGIN, WIDTH - MARGIN);
-  const up = scale([...lines.flat().map(({ number }) => number), ...limits], HEIGHT - MARGIN, MARGIN, HEIGHT / 2);
+  const across = scale(lines.flat().map(({ at }) => at), margin, width - margin, width - margin);
+  const up = scale([...lines.flat().map(({ number }) => number), ...limits], height - margin, margin, height / 2);
   return {
     bands: series.map(({ band }) => band).filter(({ low, high }) => low !== undefined || high !== undefined)
-      .map(({ low, high }) => ({ top: high === undefined ? 0 : up(high), bottom: low === undefined ? HEIGHT : up(low) })),
-    lines: lines.map((points) => points.map(({ at, number, flag, isLimit }) => ({ x: across(at), y: up(number), isFlagged: Boolean(flag), isLimit }))),
+      .map(({ low, high }) => ({ top: high === undefined ? 0 : up(high), bottom: low === undefined ? height : up(low) })),
+    lines: lines.map((points) => points.map(({ at, number, flag, isLimit, text, when }) => ({ x: across(at), y: up(number), isFlagged: Boolean(flag), isLimit, text, when }))),
   };
 }
 
