@@ -1,8 +1,9 @@
 """A test network on one machine, and the demo, the tour and the benchmarks that run on it.
 
 ``commands``, ``member_commands`` and ``fault_commands`` are ``caretrace testnet``, and ``overview`` is its status.
-``lifecycle`` creates a network, and ``cluster`` manages its processes. ``relay``, ``tampering`` and ``byzantine``
-inject faults. ``people`` and ``openid_provider`` provide test users and their logins. ``bench`` and ``gateway_bench``
+``lifecycle`` creates a network, ``cluster`` manages its processes, and ``port_holders`` names those that are in its way.
+``relay``, ``tampering`` and ``byzantine`` inject faults.
+``people`` and ``openid_provider`` provide test users and their logins. ``bench`` and ``gateway_bench``
 are the benchmarks, with ``aging``, ``machine``, ``population`` and ``plain_server``.
 ``demo`` and ``tour`` show the five uses, with the shared ``actors``, ``medicine`` and ``studies``.
 ``pilot`` is the reference pilot, ``histories`` invents its patients, and ``pilot_bench`` puts load on it.

@@ -27,5 +27,5 @@ The routes, by subject:
   ``implant_lists``, ``implant_pages``, ``epcis``. They share ``scanning``.
 * The network and the hospital's systems: ``members``, ``ehr``, ``hl7_inbox``.
 
-``openapi`` describes them all, with ``tags`` and ``examples``.
+``openapi`` describes them all, with ``tags`` and ``examples``. ``docs_page`` shows that in a browser.
 """
