@@ -45,7 +45,7 @@ def test_the_patient_sees_what_a_stay_opens_and_changes_it(tmp_path: Path) -> No
         sign_in(browser, network.ask("testnet", "status")["nodes"][0]["pages"], "patient")
         browser.run("location.hash = 'let-in/south'")
         browser.press("#next")
-        browser.see("#in-stays", "may read all that you have not hidden")
+        browser.see("#in-stays", "may still read all that you have not hidden")
         browser.press("#preview a", "hide them")
         browser.press("#all-sharing")
         browser.press("[data-party=south]", "Says it treats you")
