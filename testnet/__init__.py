@@ -1,7 +1,7 @@
 """A test network on one machine, and the demo, the tour and the benchmarks that run on it.
 
 ``commands``, ``member_commands`` and ``fault_commands`` are ``caretrace testnet``, and ``overview`` is its status.
-``lifecycle`` creates a network, ``cluster`` manages its processes, and ``port_holders`` names those that are in its way.
+``lifecycle`` creates a network, ``cluster`` manages its processes, and ``port_holders`` names those in its way.
 ``relay``, ``tampering`` and ``byzantine`` inject faults.
 ``people`` and ``openid_provider`` provide test users and their logins. ``bench`` and ``gateway_bench``
 are the benchmarks, with ``aging``, ``machine``, ``population`` and ``plain_server``.
