@@ -266,10 +266,14 @@ def _brief_row(style: TrailStyle, act: Sequence[AnnotatedTrailEntry], columns: S
     if "ACTOR" not in columns and entry.actor == entry.member:
         what = f"{entry.hospital or entry.member} {what}"  # A practitioner's trail also has their hospital's acts.
     if "PATIENT" in columns:
-        patient = entry.patient and entry.patient != entry.actor and f"patient {style.wallet.shown(entry.patient)}"
-        about = entry.record if len(act) == 1 and entry.record else entry.case or None
-        if ids := ", ".join(filter(None, (patient, about and short_id(about)))):
-            what += f" ({ids})"
+        ids = []
+        if entry.patient and entry.patient != entry.actor:
+            ids.append(f"patient {style.wallet.shown(entry.patient)}")
+        about = entry.record if len(act) == 1 and entry.record else entry.case
+        if about:
+            ids.append(short_id(about))
+        if ids:
+            what += f" ({', '.join(ids)})"
     if "WHAT" in columns and entry.finding and entry.finding != "refused":
         what = f"[{format_action_or_status(entry.finding)}] {what}"
     more = len({each.transaction for each in act}) - 1
