@@ -1,7 +1,19 @@
 """A wallet's outbox: signed transactions, kept and sent again until the ledger has decided on them.
 
 ``writing`` puts a transaction here before it sends it. ``resending`` sends what still waits. ``caretrace outbox``
-lists, sends and drops the transactions by hand. docs/spec/wallet.md has the format.
+lists, sends and drops the transactions by hand. docs/spec/wallet.md says what the user sees. The folder has:
+
+* ``NAME.call``: one ``OutboxEntry`` as JSON, with its envelope in base64 and its times in seconds since 1970. The file
+  is synced before the transaction is sent, and replaced atomically. Readers ignore unknown fields.
+* ``committed-N/NAME.call``: a restriction that the ledger had after N reopenings (``dropped_restrictions``).
+* ``emergencies/NAME.call``: an emergency whose command has given up, and that may yet open.
+* ``DIGEST.json``: a node's member and protocol version, or a person's paying member. ``Wallet`` keeps these, so that a
+  restriction can be signed while the node is not reachable.
+* ``lock``: empty. A command holds an exclusive ``flock`` on it while it adds, changes or removes a transaction, and
+  never while it waits for a node.
+
+Example: Pia grants a consent with ``--until 90d``, and is told that it is not yet in force. An hour later she repeats
+the command. Its end has moved by an hour, but ``add`` returns the stored transaction, so she gets only one consent.
 """
 
 import fcntl

@@ -1,6 +1,10 @@
 """Maintains the database of the custody store: empties its write-ahead log, and checks its rows.
 
-The check has a fixed pace and continues after a restart. A larger store takes more days, not more of each minute.
+One damaged frame of the write-ahead log loses all later ones. So the log is emptied after 0.25 s without a write, and
+at least every 30 s.
+
+The check decrypts each row and compares it with the index, in the order of the slots. It has a fixed pace and continues
+after a restart. A larger store takes more days, not more of each minute.
 """
 
 import logging

@@ -6,7 +6,8 @@ The store has encrypted rows, each in a numbered *slot*, and a key file with one
 * A *segment* has the rows of a range of slots, encrypted as they are. Rows never change and slots only grow, so a
   backup adds only the rows after the last segment of the set that it *continues*.
 * A *piece* (a chunk) has up to 8,192 keys of the key file, with zeros for removed rows. Only the pieces are secret, so
-  they are encrypted to the backup's recipients. A piece is written again if its keys or the recipients have changed.
+  they are encrypted to the backup's recipients. A piece is written again if its keys or the recipients have changed,
+  which its ``_fingerprint`` shows. Of more than 64 pieces, only some unchanged ones are read (``chunk_cache``).
 
 A restore keeps exactly the rows whose key is not zeros. So no list of deletions is needed, and an erased row becomes
 unreadable when the last set with its key expires.

@@ -8,7 +8,8 @@ name, one national identifier, or one normalised MRN. Indexes are written first 
 loses nobody. Searches by name, birth date or national identifier therefore check each entry that they find.
 
 * An imported table may have very many MRNs of one form. They share a *pattern*, such as ``P-00000``, instead of an
-  index row each. A typed ``p04711`` is filled into the pattern, and so finds ``P-04711``.
+  index row each. A typed ``p04711`` is filled into the pattern, and so finds ``P-04711``. One row has up to 32
+  patterns, each with a system, up to three signs and a count of digits.
 * A name that somebody has typed for a chart is ignored once its MRN moves to another chart: the MRN was mistyped.
 * After a restore, no name can be read until the node has learned from its peers which patients were forgotten since.
 * When hospitals merge, the successor *adopts* the predecessor's patients. An MRN without a system, or one that is

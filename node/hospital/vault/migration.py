@@ -1,7 +1,10 @@
 """Turns the small files of releases up to 0.5.0 into rows, and back.
 
 The files that are left are the progress. A file goes only when its row is durable, so a crash at any moment loses
-nothing.
+nothing. A step commits up to 500 files as rows, and then overwrites and removes them.
+
+``vault unpack`` goes back. It writes and syncs all files, and then renames the key file to ``caretrace.unpacked``. Only
+then does it remove the store, and put back the marker by which older releases recognise the disk.
 """
 
 import os

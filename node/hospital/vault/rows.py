@@ -2,6 +2,8 @@
 
 SQLite may keep deleted bytes, whatever its settings. So each row has its own key, in a file that SQLite never sees. An
 erasure overwrites these 32 bytes.
+
+Keys are made 4,096 at a time, and synced before their first use. So a write is one transaction of the database.
 """
 
 import fcntl

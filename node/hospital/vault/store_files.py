@@ -1,4 +1,19 @@
-"""Finds, creates and opens the two files of a custody store, and checks that they belong together."""
+"""Finds, creates and opens the two files of a custody store, and checks that they belong together.
+
+Either file may be lost, or come back from an old copy. The store would then lack rows, or have keys that it has
+destroyed. So it is refused unless all of this holds:
+
+* The database has the key file's *identity*, a hash of slot 0. If that differs but the newest row opens, slot 0 is
+  damaged, and ``store_repair`` rebuilds the database.
+* The database's count of ``commits`` is not below that in slot 1. Each synced commit raises the count in the database
+  first, so a crash leaves only the key file behind.
+* The key file has each slot that the database uses, and the last overwriting that it knows (``overwritten``).
+* Before each use, both paths still lead to the open files.
+
+Two files that are set back together pass. Only the samples of ``records.store.scrubbing`` show that.
+
+Example: slot 1 says 900, and somebody copies back a database that says 850. The store is refused.
+"""
 
 import os
 import sqlite3

@@ -2,6 +2,11 @@
 
 Each row has its name inside its encryption. So everything else in the database can be made again: the tags, their
 index, and SQLite's pages.
+
+* A search that finds no row compares the two neighbouring entries of the index with their rows. A search that a changed
+  entry misleads always ends beside that entry. ``node.runtime.store_watch`` checks the rows that nobody searches.
+* After any finding, or if the key of the tags in slot 0 has changed, the whole database is written again.
+* A row that cannot be read stays as a damaged row. It must not look absent, because it may be an objection.
 """
 
 import sqlite3

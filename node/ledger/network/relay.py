@@ -3,6 +3,16 @@
 The relay only copies bytes between two streams. The two members do their usual handshake inside, so the relay can
 neither read nor forge anything. It learns who talks to whom and how much, and it can delay or cut the connection
 (docs/spec/relay.md).
+
+A *circuit* is one relayed connection. ``CircuitRelay`` has its three roles: the caller (``dial``), the relay
+(``forward``) and the wanted member (``accept``). ``PeerLink`` decides when to call.
+
+* Each end takes part only after its own direct attempt has failed, so a mere restart is never relayed.
+* A round asks up to three members, and the next round asks others. The pause before a round doubles from 1 s to 8 s.
+* While a member relays, both ends keep trying the direct way, with pauses that grow to 30 s.
+
+Example: a firewall separates north and south. North asks east, which has no connection to south and resets the stream.
+It then asks west, which joins the two streams. When the firewall opens, a direct connection replaces the circuit.
 """
 
 from collections import Counter

@@ -411,9 +411,19 @@ class BlockSync:
 # Observers follow the chain without proposals and votes: each fetches certified blocks from three neighbours.
 #
 # An observer always has a request open at each neighbour, which answers as soon as it commits the next block. The first
-# neighbour, the feeder, sends the block. The other two only send their height. If one of them has a block that the
-# feeder does not deliver in time, the observer fetches it there and replaces the feeder.
-# ``BlockSync`` checks every block.
+# neighbour, the feeder, sends the block. The other two only send their height. So a block arrives one message after the
+# feeder has committed it, and only once. ``BlockSync`` checks every block.
+#
+# The neighbours are the first three connected peers in this order: validators before observers; peers that have not
+# failed in the last minute, then the one that failed first; the observer's *home* (``_home_of``); a hash of both names.
+#
+# * If the feeder's connection ends, or it refuses, or answers early without a block, the next peer becomes the feeder.
+#   That costs a few messages. A feeder that sends an invalid block is also disconnected.
+# * If the feeder is silent or slow, the observer fetches the block from the neighbour that has reported it, ``LATE_S``
+#   later, and replaces the feeder. That block is 0.15 to 0.3 s late.
+# * A neighbour that reports a block and does not send it is replaced, and the feeder stays.
+# * If all three hold blocks back, an announcement or a STATUS shows the certificate. After ``NEIGHBOURS_S`` without a
+#   block, ``BlockSync`` fetches from the sender, and all three are replaced.
 #
 # Observers of earlier releases need proposals and votes. So a validator leaves out only the observers that have used
 # these services since they connected (docs/spec/observers.md).

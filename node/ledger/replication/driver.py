@@ -81,7 +81,8 @@ class BlockProposer:
     After a pause, a new transaction is proposed at once. While blocks follow each other, the primary waits for a short
     time, so that more transactions share the cost of a block. It waits longer for a crowd's transactions, unless one is
     urgent or belongs to an emergency. It takes as many transactions as fit into ``BLOCK_TARGET_MS``, judging by its
-    last full one. Urgent transactions, emergencies and reads are taken beyond that.
+    last full or slow block, and at most twice as many as it allowed before. Urgent transactions, emergencies and reads
+    are taken beyond that.
     """
 
     def __init__(self, name: str, chain: Blockchain, mempool: Mempool, wall_ms: Callable[[], int]) -> None:

@@ -16,7 +16,7 @@ three rounds without a new part. A member that has failed to send is ``_slow``: 
 chosen only if no other is left.
 
 The serving side *holds* a view of its database at the offered height. That keeps overwritten values on its disk, so it
-holds at most two, and each expires.
+holds at most two, and each expires. It reads for one response at a time, in a thread, so that agreement goes on.
 
 Example: east offers height 900, and north and south offer 905. The node chooses 905. East can still send each part
 whose hash is the same at both heights. The other parts, and the seen lists, come from north and south.

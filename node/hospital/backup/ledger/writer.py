@@ -1,4 +1,19 @@
-"""Adds the blocks that an archive lacks. Wherever that is killed, the archive keeps every block that it had."""
+"""Adds the blocks that an archive lacks. Wherever that is killed, the archive keeps every block that it had.
+
+A run takes the missing blocks from a ``BlockSource``: ``GET /v1/ledger/blocks``, or a stopped node's folder. The source
+checks each block against its certificate. Segments never change (docs/spec/archive.md), so the few new blocks of a run
+become a small segment, a *tail*. The *chain* is the list of segments that a run keeps or writes, lowest first.
+
+* Once there are 64 tails, a run writes their blocks again as final segments. It reads these back, and only then removes
+  the tails. A bucket keeps a tail until its replacement has arrived (``bucket``).
+* Only tails and damaged segments are removed, and only while the ledger still has their blocks.
+* An old segment is read only if its time of change is later than that of the empty file ``checked``. A damaged one is
+  renamed, and its blocks are written again.
+* Blocks below the ledger's lowest one stay a gap, until a later run finds them in the ledger.
+
+Example: the archive has the blocks 1 to 900 in a final segment, and 901 to 980 in 64 tails. The ledger is at 983. The
+run writes 901 to 983 as one segment. If it is killed before it has removed the tails, the next run removes them.
+"""
 
 import fcntl
 import os

@@ -1,4 +1,10 @@
-"""Decides when a patient's copies at this member are checked against their consents. ``erasure`` destroys them."""
+"""Decides when a patient's copies at this member are checked against their consents. ``erasure`` destroys them.
+
+* After each revocation, exclusion, correction or delegation, also in blocks that the node has missed.
+* At the next rescan, within five minutes, after a copy, a label key or a link has arrived, or the ledger's time has
+  passed the start or end of a period. ``DUE_CHECKS`` has these times.
+* In a slow sweep over all copies, which finds those that a damaged index has lost (docs/spec/background-work.md).
+"""
 
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial

@@ -11,7 +11,7 @@ it: it records the read on the ledger, and then releases the data key, wrapped f
 * A malformed response and a wrong clock are outages. They never count as a decision about the reader.
 * If one holder is silent and the others have lost the record, that is an outage too: the silent one may have it.
 * A holder that was silent is asked last, until it answers again. Small requests of several readers to one holder are
-  sent as a *group*, because only a few requests to one peer can be open.
+  sent as a *group* while two wait there, because few requests to one peer can be open: 32, or at first only four.
 
 Example: North is a record's custodian, and East has a copy. North does not answer, so the node asks East. East sends
 the key and the height 120. The node waits for block 120, finds the read served there, and passes the key on. Without

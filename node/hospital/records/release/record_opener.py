@@ -1,4 +1,10 @@
-"""Reads and checks the permitted records before their reads are recorded, so that a damaged one does not count."""
+"""Reads and checks the permitted records before their reads are recorded, so that a damaged one does not count.
+
+* A read waits for a block between opening and release. If the store has had any write meanwhile, the record's
+  restrictions are read again, because that write may be a freeze or an opt-out.
+* An *announced* read opens its records early. They are used if the keys are requested within 2 s, and otherwise opened
+  again.
+"""
 
 import logging
 import math

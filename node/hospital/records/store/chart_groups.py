@@ -1,6 +1,10 @@
 """Groups a chart's records by what its patient's rules can test, so that an overview decides once for each group.
 
 A chart of 20,000 results has a few dozen groups. They follow the ledger record by record, and are only in memory.
+
+Groups do not always help. An overview looks at each record for a restricted delegate, or if the patient's rules name
+records or days. The custodian also looks at each original that it refuses, and at all originals in a chart with an
+erasure, a hold, an objection or a protection.
 """
 
 from collections.abc import Callable, Mapping, Sequence

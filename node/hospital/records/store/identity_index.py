@@ -1,7 +1,20 @@
 """Finds a patient's records by the keys of their facts, without decrypting the facts of the others.
 
 The store has pages with short hashes of these keys (docs/spec/store.md, The index of facts). A hash only says which
-facts to open, and the facts decide. The pages are built again whenever they are missing, damaged or from a backup.
+facts to open, and the facts decide. A patient has two kinds of row, both in MessagePack:
+
+* The *head* is named by the patient's DID. It is a ``_Head`` as a map, and says what the pages cover.
+* A *page* is named by the DID and its number in 4 bytes. It is ``[origin, ids, numbers]``: the ids of up to 512
+  versions, and sorted numbers of 64 bits. Each has 48 bits of a key's BLAKE2b, and 16 for the *place* of its version.
+
+The pages are written when 32 versions are missing in them. Until then, the facts of those are opened directly.
+
+The *origin* has a random number from the database's notes, the machine's byte order, and the member's names. Backups
+leave the notes out, and a repair or an adoption removes this one. An index with another origin, or with a missing or
+damaged page, is built again from the facts.
+
+Example: a patient has 600 versions on two pages, and 5 newer ones. For a new result, the node opens the facts of those
+5, looks up the hashes of the result's keys in both pages, and opens only the versions that it finds there.
 """
 
 import logging

@@ -1,4 +1,9 @@
-"""Background work on the store: moves the files of earlier releases, and destroys keys that must not be here."""
+"""Background work on the store: moves the files of earlier releases, and destroys keys that must not be here.
+
+A backup, or an old copy of the disks, brings back keys that were destroyed. So the store notes up to which block it has
+erased, and the first round after a start reads the blocks above that. It checks all keys instead if the note or these
+blocks are missing, or if they are more than 20,000. Each round also overwrites the keys of replaced rows.
+"""
 
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence

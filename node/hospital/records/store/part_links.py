@@ -2,6 +2,10 @@
 
 One row has a patient's newest links. When it is full it becomes a page, which never changes, and the new row names
 that page. So adding a link to a long chart writes no more than adding one to a short chart.
+
+A row is a list of pairs ``[whole, part]``. The named value ``wholes ‖ patient`` has the newest. With 256 or more, they
+move to ``page of links ‖ id``, with a random id of 32 bytes. The new value then begins with a pair of 32 bytes 0xff and
+that id. A pair of zeros, or a missing page, says that links are lost.
 """
 
 import logging

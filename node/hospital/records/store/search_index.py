@@ -9,10 +9,11 @@ three stages, each more costly. The ledger gives the categories and ``years``. T
 fills in this member's own records in the background, and a search fills in what it still needs.
 
 * Versions never change, so a list only grows. Each use adds what the ledger has beyond its newest entry.
-* A *page* has up to 256 entries, and names the record before its first one. Loading stops at a page that does not fit,
-  is of another release, or has a record that this ledger lacks.
-* Each backup copies every page that was written again. So the worker waits until 32 entries are new, and a chart with
-  fewer records has no pages.
+* A *page* is ``[release, record before the page, lines]`` in MessagePack, with up to 256 entries, oldest first. Loading
+  stops at a page that is damaged, does not fit, is of another release, or has a record that this ledger lacks.
+* The worker runs two seconds after an ingest or a search. Each backup copies every page that was written again. So the
+  worker waits until 32 entries are new, and a chart with fewer records has no pages.
+* Memory has the lists of the last charts, up to 100,000 records. A search keeps the positions that it has found.
 * An erasure destroys all of a patient's pages, because they may have the type and the dates of the erased record.
 
 Example: a chart has 300 of this member's records, on pages of 256 and 44 entries. Ten more records stay only in memory.
