@@ -102,6 +102,38 @@ def share(phone, *choices):
     return " ".join(said)
 
 
+def open_entry(phone, section, title):
+    phone.press("nav a", "Records")
+    phone.press(f"#chart[aria-busy=false] a[data-section={section}]")
+    phone.press(f"[data-section={section}] .entry button", title)
+
+
+def hide(phone, section, title):
+    open_entry(phone, section, title)
+    phone.press("dialog .hide")
+    phone.press("#hiding button")
+    phone.see("#hidden", title)
+
+
+def exclusions(pilot):
+    rules = pilot.ask("consent", "list", "--patient", "rosa", *NORTH)["consents"]
+    return {rule["consent"] for rule in rules if rule["kind"] == "exclusion" and rule["status"] == "active"}
+
+
+def test_this_weeks_letter_is_two_taps_from_home_and_records_has_at_most_110_words(phone):
+    phone.press("nav a", "Home")
+    phone.press("main a", "New this week")
+    phone.see("#chart[aria-busy=false] [data-group=new]", "Discharge summary")
+    said = phone.see("main")
+    check(phone)
+    phone.press("[data-group=new] button", "Discharge summary")
+
+    assert "8648-8" not in phone.see("dialog", "Metoprolol was halved")
+    check(phone)
+    phone.run("document.querySelector('dialog[open]').close()")
+    assert len(said.split()) <= 110, said
+
+
 def test_sharing_with_a_named_physician_has_at_most_140_words(phone):
     said = share(phone)
 
@@ -177,9 +209,7 @@ def test_the_privacy_officer_finds_the_specialists_read_and_its_basis(pilot, pho
 )
 def test_she_hides_an_entry_or_a_letter_keeps_her_allergy_and_undoes_it(pilot, phone, section, title, ticked, hidden):
     share(phone, "Everything")
-    phone.press("nav a", "Records")
-    phone.press(f"#chart[aria-busy=false] a[data-section={section}]")
-    phone.press(f"[data-section={section}] .entry button", title)
+    open_entry(phone, section, title)
     phone.press("dialog .hide")
     assert ("ceftriaxone" in phone.see("#hiding")) == (section == "notes")
     phone.see("#hiding", "was recalled")
@@ -187,9 +217,8 @@ def test_she_hides_an_entry_or_a_letter_keeps_her_allergy_and_undoes_it(pilot, p
         phone.press("#hiding .choice", fact)
     check(phone)
     phone.press("#hiding button")
-    rows = phone.see("#hidden").count("hidden record")
-    if section == "notes":
-        phone.see("#hidden", "One letter or entry can be several records")
+    phone.see("#hidden", title)
+    rows = phone.run("return document.querySelectorAll('#hidden a').length")
     without = read_by_specialist(pilot)
     for _ in range(rows):
         phone.press("#hidden a")
@@ -197,6 +226,62 @@ def test_she_hides_an_entry_or_a_letter_keeps_her_allergy_and_undoes_it(pilot, p
         phone.see("#said", "Unhidden")
 
     assert (without, read_by_specialist(pilot)) == (set(TEXTS) - hidden, set(TEXTS))
+
+
+def test_a_hidden_letter_says_so_is_hidden_once_and_is_unhidden_without_her_other_rule(pilot, phone):
+    share(phone, "Everything")
+    hide(phone, "problems", "Acute kidney injury")
+    of_diagnosis = exclusions(pilot)
+    open_entry(phone, "notes", "Hidden")
+    phone.press("dialog .hidden-state .hide")
+    phone.press("#hiding button")
+    assert phone.see("#hidden", "Discharge summary").count("Discharge summary") == 1
+    of_both = exclusions(pilot)
+    assert of_diagnosis < of_both
+
+    open_entry(phone, "notes", "Hidden")
+    phone.see("dialog .hidden-state", "Hidden from staff")
+    check(phone)
+    phone.press("dialog .hidden-state .hide")
+    phone.press("#hiding button")
+    phone.see("#hidden")
+    assert exclusions(pilot) == of_both
+
+    open_entry(phone, "notes", "Hidden")
+    phone.press("dialog .unhide")
+    phone.see("#unhiding", "This ends your rule for: Discharge summary")
+    phone.see("#unhiding .choice", "Acute kidney injury")
+    check(phone)
+    phone.press(".unhide-now")
+    phone.see("#said", "still hidden by your rules for: Acute kidney injury")
+    assert exclusions(pilot) == of_diagnosis
+    assert "letter" not in read_by_specialist(pilot)
+
+    open_entry(phone, "notes", "Hidden")
+    phone.press("dialog .unhide")
+    phone.press("#unhiding .choice", "Acute kidney injury")
+    phone.press(".unhide-now")
+    phone.see("#said", "Unhidden")
+    assert (exclusions(pilot), read_by_specialist(pilot)) == (set(), set(TEXTS))
+
+
+def test_on_a_new_phone_a_hidden_letter_has_its_kind_and_after_a_tap_its_title(pilot, phone):
+    hide(phone, "notes", "Discharge summary")
+
+    with browsing() as new_phone:
+        sign_in(new_phone, pilot.place("north").web, pilot, "rosa")
+        new_phone.press("nav a", "Sharing")
+        new_phone.see("#hidden", "North Hospital · added")
+        new_phone.press("#hidden a", "A letter or document")
+        new_phone.press(".titles button")
+        new_phone.see("h1", "Discharge summary")
+        check(new_phone)
+        new_phone.press(".unhide-now")
+        new_phone.see("#said", "Unhidden")
+        new_phone.press("main summary", "Past sharing")
+
+        assert "Was hidden from" in new_phone.see("[data-past]", "Discharge summary")
+    assert exclusions(pilot) == set()
 
 
 def test_she_shares_for_a_day_and_stops_in_german(pilot):
@@ -235,9 +320,9 @@ def test_her_son_at_another_hospital_sees_her_allergy_once_and_no_raw_message(pi
         phone.press("main a, main button", "Open their page")
         phone.see("main[data-page=home]")
         phone.press("nav a", "Records")
-        phone.press("#chart[aria-busy=false] [data-section=allergies] h2")
+        phone.press("#chart[aria-busy=false] a[data-section=allergies]")
 
-        assert "not summarised" not in phone.see("[data-section=allergies]", "Anaphylaxis")
+        assert "not summarised" not in phone.see("section[data-section=allergies]", "Anaphylaxis")
 
 
 def test_the_specialist_sees_her_medicines_recall_although_she_hides_a_diagnosis(pilot, phone):
@@ -246,12 +331,7 @@ def test_the_specialist_sees_her_medicines_recall_although_she_hides_a_diagnosis
     pilot.ask("product", "dispense", *lot, "--serial", "9001", "--patient", "rosa", "--unverified")
     pilot.ask("product", "recall", "--local", *lot, *notice, "--yes")
     share(phone, "Everything")
-    phone.press("nav a", "Records")
-    phone.press("#chart[aria-busy=false] [data-section=problems] h2")
-    phone.press("[data-section=problems] button.record", "Essential hypertension")
-    phone.press("dialog .hide")
-    phone.press("#hiding button")
-    phone.see("#hidden")
+    hide(phone, "problems", "Essential hypertension")
 
     with browsing() as pc:
         sign_in(pc, pilot.place("east").web, pilot, "falk")

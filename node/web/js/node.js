@@ -104,7 +104,7 @@ export const isPassing = ({ code, status }) =>
  * Ask the node, signed by a person. What failed for a while is asked again: the node is busy or restarts, or the
  * device's clock was set. Everything that is asked may be asked twice: a transaction counts once, by its id.
  */
-export async function ask(me, method, path, { body = null, type = 'application/msgpack', triesMax = TRIES_MAX } = {}) {
+export async function ask(me, method, path, { body = /** @type {Uint8Array | null} */ (null), type = 'application/msgpack', triesMax = TRIES_MAX } = {}) {
   let clockTries = 0;
   for (let tries = 1; ; tries += 1) {
     try {

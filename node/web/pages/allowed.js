@@ -13,6 +13,7 @@ import { AccessList, loadResearch } from './sharing/access_list.js';
 import { exclude } from './sharing/actions.js';
 import { backToSharing } from './sharing/consequence.js';
 import { exclusionPart, exclusionTitle } from './sharing/exclusions.js';
+import { loadHiddenThings } from './sharing/hidden_loader.js';
 import { accessLists } from './sharing/overview.js';
 import { partyPage } from './sharing/party.js';
 import { pastCards, pastRow } from './sharing/past.js';
@@ -33,7 +34,7 @@ export async function show(here) {
   const moved = await account.movedPractitioners();
   if (patient === me.did) await noteMember(me, member);
   await names.look(moved.map(({ practitioner }) => practitioner));
-  const research = await loadResearch(here);
+  const [research, things] = await Promise.all([loadResearch(here), loadHiddenThings(here, activeOf(list))]);
   const past = list.rules.filter((consent) => !isStanding(consent));
   const pageRow = (page, more) => here.offers(page) && linkRow({ id: `to-${page}`, href: `#${page}` }, { title: words(`page.${page}`), ...more });
   const researchRow = research && pageRow('research', {
@@ -48,18 +49,23 @@ export async function show(here) {
     h('a', { class: 'hint-line', id: 'to-other-readers', href: '#other-readers' }, icon('info'), words('allowed.lead')),
     h('div', { class: 'stack' }, gap, moved.map((each) => movedCard(here, each)),
       await Promise.all(requests.map((each) => requestCard(here, list, each))), uncoveredNote(here, activated)),
-    accessLists(here, list, researchRow),
+    accessLists(here, list, researchRow, things),
     rowList([pageRow('care-team'), !research && pageRow('research'), past.length > 0 && pastRow(here, past), await closing(here, consents, activated)],
       { heading: words('allowed.more') }),
     patient !== me.did && noResearch(here, consents),
   ];
 }
 
+const activeOf = ({ exclusions }) => exclusions.filter(({ status }) => status === 'active');
+
 /** `subject` is a party, or the id of an exclusion. */
 async function openedRow(here, list, subject) {
   const exclusion = list.rules.find(({ kind, consent }) => kind === 'exclusion' && consent === subject);
   if (!exclusion) return partyPage(here, list, subject);
   if (!isStanding(exclusion)) return [h('h1', {}, words('allowed.past')), await pastCards(here, [exclusion])];
+  const things = await loadHiddenThings(here, exclusion.provision.records.length ? activeOf(list) : []);
+  const thing = things.find(({ rules }) => rules.includes(exclusion));
+  if (thing) return (await import('./sharing/hidden_thing.js')).thingPage(here, list, thing, things);
   return [h('h1', {}, exclusionTitle(here, exclusion)), exclusionPart(here, list, exclusion)];
 }
 

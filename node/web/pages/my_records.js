@@ -6,6 +6,7 @@ import { Chart } from './chart/chart.js';
 import { arrivingRecords, overviewOf } from './gaps.js';
 import { fetchImplants } from './my_implants.js';
 import { RecordFile } from './record_list.js';
+import { fetchHidden, HiddenMarks } from './records/hidden_marks.js';
 import { fetchNewest } from './records/news.js';
 import { headOf, pageOf } from './records/pages.js';
 import { omitted, render } from './template.js';
@@ -69,6 +70,7 @@ class OwnRecords {
     const whose = here.names.hasPatient(here.patient) && h('p', { id: 'whose', 'data-on-each-sheet': true }, here.names.patient(here.patient));
     this.place.append(this.#head, whose || '', ...arrivingRecords(lasting, here.patient, first, (overview) => [this.#open(lasting, overview)]));
     this.#view.loadImplants();
+    fetchHidden(lasting).catch(() => null).then((access) => this.#view.update({ access }));
   }
 
   /**
@@ -95,6 +97,8 @@ class OwnRecords {
     const chart = new Chart(file, { drawPlain: (contents, parts) => {
       // A chart that more records have replaced may still be reading.
       if (this.#view.file !== file) return omitted;
+      const { access, newest } = this.#view;
+      Object.assign(file, { hiddenMarks: access && new HiddenMarks(contents, access, newest) });
       const page = pageOf(contents, this.#view, parts);
       this.place.dataset.shown = this.#view.address;
       render(headOf(page), this.#head);

@@ -110,6 +110,21 @@ export function printedRecord(file, record, labels) {
     unprinted.map((blocks) => (blocks.length ? drawBlocks(blocks) : h('p', { class: 'soft' }, words('document.notPrinted')))));
 }
 
+/** @typedef {'askForCorrection' | 'askForErasure' | 'askToHide'} Form */
+
+/** @type {(file: RecordFile, record: string, title: string, form: Form) => (event: Event) => unknown} */
+const formOpener = (file, record, title, form) => doing(async () => {
+  const forms = await import('./request_forms.js');
+  await forms.prepare();
+  await forms[form](file.here, record, title, file);
+});
+
+/**
+ * Says from whom a patient hides a record, and offers to unhide it. Only her own Records know that.
+ * @type {(file: RecordFile, record: string) => HTMLElement | null}
+ */
+export const hiddenCard = (file, record) => file.hiddenMarks?.cardFor(record, formOpener(file, record, '', 'askToHide')) ?? null;
+
 /**
  * The requests that a patient, or somebody who acts for them, can send about a record.
  * @param {RecordFile} file
@@ -119,12 +134,8 @@ export function printedRecord(file, record, labels) {
 function requestButtons(file, record, title) {
   const { here, patient } = file;
   if (!here.offers?.('records') || patient !== here.patient) return [];
-  const opening = (/** @type {'askForCorrection' | 'askForErasure' | 'askToHide'} */ form) => doing(async () => {
-    const forms = await import('./request_forms.js');
-    await forms.prepare();
-    await forms[form](here, record, title, file);
-  });
-  return [here.offers('allowed') && h('button', { class: 'hide wide', onclick: opening('askToHide') }, words('app.hide')),
+  const opening = (/** @type {Form} */ form) => formOpener(file, record, title, form);
+  return [here.offers('allowed') && !file.hiddenMarks?.isHidden(record) && h('button', { class: 'hide wide', onclick: opening('askToHide') }, words('app.hide')),
     h('button', { class: 'correct wide', onclick: opening('askForCorrection') }, words('records.correct')),
     h('button', { class: 'erase wide', onclick: opening('askForErasure') }, words('records.erase'))];
 }
@@ -180,7 +191,7 @@ function recordOf(file, record, isOpen) {
   const original = isDerived(resource) ? originalOf({ resource }) : '';
   const actions = () => h('p', { class: 'row' }, requestButtons(file, record, heading), original ? originalButton(file, original) : null,
     h('button', { class: 'plain', onclick: () => saveRecord(record, opened) }, words(original ? 'whole.saveConverted' : 'whole.save')));
-  const fill = () => body.replaceChildren(...inWords(file, record),
+  const fill = () => body.replaceChildren(...present([hiddenCard(file, record), inWords(file, record)]),
     h('details', { class: 'source-fold' }, h('summary', {}, words(original ? 'whole.converted' : 'whole.source')), elementsOf(resource, 0)), actions());
   if (isOpen) fill();
   return h('li', {}, h('details', { class: 'wide', open: isOpen, ontoggle: () => body.childElementCount || fill() }, h('summary', {}, heading), body));
@@ -241,7 +252,7 @@ function openLetter(file, [record, ...copies], told) {
     chart: names.hasPatient(file.patient) ? names.patient(file.patient) : '',
     isOwn: file.patient === me.did,
     drawOther,
-    above: null,
+    above: hiddenCard(file, record),
     below: recordFoot(file, record, copies),
   });
 }

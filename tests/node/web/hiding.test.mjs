@@ -1,4 +1,4 @@
-// Which records an exclusion names when a patient hides an entry or a letter.
+// Which records an exclusion names when a patient hides an entry or a letter, and which letter or entry some exclusions hide.
 import assert from 'node:assert/strict';
 import test from 'node:test';
 import './document.mjs';
@@ -8,6 +8,7 @@ const load = (name) => import(new URL(`../../../node/web/${name}`, import.meta.u
 const { loadWords, loadWordsOf } = await load('words/words.js');
 const { planForEntry, planForLetter } = await load('pages/hiding.js');
 const { checkHidden } = await load('pages/hiding_job.js');
+const { hiddenThings, notYetHidden, readerOf, withholds } = await load('pages/records/hidden_things.js');
 await loadWords('en', true);
 await loadWordsOf('chart');
 
@@ -70,5 +71,43 @@ for (const [name, job, added, consents, expected] of [
     };
 
     assert.equal(await checkHidden({ me: { kind: 'staff' }, patient: 'did:key:pia' }, job), expected);
+  });
+}
+
+const STAY = [fact('gout', 'Condition', 'letter'), fact('sodium', 'Observation', 'letter')];
+const read = readerOf([LETTER, LATEX, ...STAY]);
+const THE_LETTER = { isLetter: true, record: 'letter' };
+const rule = (records, day, more) => ({ ...exclusion(records, { tags: [], categories: [], purposes: [], actions: [], days: {}, provisions: [], ...more }), time: `2026-12-0${day}T10:00:00Z` });
+const OF_STAY = rule(['gout', 'sodium'], 1);
+
+test('equal exclusions are one thing, also if no record is open', () => {
+  const things = hiddenThings([OF_STAY, rule(['sodium', 'gout'], 2)], () => undefined);
+
+  assert.deepEqual(things.map(({ rules, subject }) => [rules.length, subject]), [[2, undefined]]);
+});
+
+test('an exclusion that continues a full one is the same thing, unless it was signed on another day', () => {
+  const full = rule(Array.from({ length: 64 }, (_, place) => `r-${place}`), 1);
+
+  assert.deepEqual([1, 2].map((day) => hiddenThings([rule(['last'], day), full], read).length), [1, 2]);
+});
+
+test('a letter, its diagnosis and its exclusion for one hospital are three things, and each withholds the letter', () => {
+  const things = hiddenThings([OF_STAY, rule(['gout'], 2), rule(['gout', 'sodium'], 3, { members: ['south'] })], read);
+
+  assert.deepEqual(things.map(({ subject, isForAll }) => [subject.record, isForAll]), [['letter', true], ['gout', true], ['letter', false]]);
+  assert.ok(things.every((thing) => withholds(thing, THE_LETTER, read)));
+  assert.ok(!withholds(things[0], { isLetter: false, record: 'latex' }, read));
+});
+
+for (const [name, known, wanted, expected] of [
+  ['nothing if it is hidden', OF_STAY, ['gout', 'sodium'], []],
+  ['only the allergy that she now ticks', OF_STAY, ['gout', 'sodium', 'latex'], ['latex']],
+  ['also the diagnosis that she hid separately', rule(['gout'], 1), ['gout', 'sodium'], ['gout', 'sodium']],
+  ['everything if only one hospital is excluded', rule(['gout', 'sodium'], 1, { members: ['south'] }), ['gout', 'sodium'], ['gout', 'sodium']],
+  ['everything if its exclusion will end', rule(['gout', 'sodium'], 1, { period: { end: '2030-01-01T00:00:00Z' } }), ['gout', 'sodium'], ['gout', 'sodium']],
+]) {
+  test(`hiding a letter again names ${name}`, () => {
+    assert.deepEqual(notYetHidden(wanted, THE_LETTER, hiddenThings([known], read), read), expected);
   });
 }

@@ -28,6 +28,7 @@ const consent = (named) => ({ kind: 'consent', provision: denial({ effect: 'perm
 const toBen = (named = {}) => consent({ practitioners: [BEN], ...named });
 const toSouth = (named = {}) => consent({ roles: treatingAt('south'), ...named });
 const STAY = { member: 'south', status: 'active', reason: 'inpatient', start: inDays(-1), end: inDays(3) };
+const A_LETTER = { '/v1/records/r-1': { record: 'r-1', category: 'note', custodian: 'north', time: inDays(-9) } };
 
 /** Draw a page at a node that has these rules, and the fields of `more` in its responses. Earlier pages have shown the `lines` of her trail. */
 async function page(name, argument, rules, { lines = [], ben = {}, byPath = {}, offers = () => true, ...more } = {}) {
@@ -41,7 +42,7 @@ async function page(name, argument, rules, { lines = [], ben = {}, byPath = {}, 
   const { show } = await load(`pages/${name}.js`);
   const names = new Names(me, []);
   names.learn(lines);
-  const drawing = drawn(await show({ me, names, hospitals: { hospitals: [] }, patient: PIA, argument, offers }));
+  const drawing = drawn(await show({ me, names, hospitals: { hospitals: [] }, patient: PIA, argument, offers, opened: new Map() }));
   drawing.querySelector('.back')?.remove();
   return drawing;
 }
@@ -210,10 +211,11 @@ test('Sharing has at most 120 words for four readers, two who cannot read, and t
     toBen({ period: { end: inDays(30) } }), { ...toBen(), status: 'revoked' }, exclusion({ practitioners: [ana] }), exclusion(HIV), exclusion({ records: ['r-1'] }),
     { ...consent({ practitioners: [lena] }), dormant_for: [{ recipient: lena, reason: 'revoked' }] },
   ];
-  const drawing = await page('allowed', '', rules, { treatments: [STAY], delegates: [{ delegate: eva, scopes: ['read'] }], studies: [{}] });
+  const drawing = await page('allowed', '', rules, { treatments: [STAY], delegates: [{ delegate: eva, scopes: ['read'] }], studies: [{}], byPath: A_LETTER });
   for (const folded of drawing.all('details > :not(summary)')) folded.remove();
   for (const element of drawing.all('*')) element.after(' ');
   assert.deepEqual(['#can-read', '#cannot-read', '#hidden'].map((list) => drawing.all(`${list} li`).length), [4, 2, 2]);
+  assert.match(drawing.wording, /A letter or document/);
   assert.ok(drawing.wording.split(/\s+/).length <= 120, drawing.wording);
 });
 
@@ -297,7 +299,7 @@ test('a row gives no ground the end of another one', async () => {
 
 test('a row names the delegate who has shared, blocked or hidden', async () => {
   const rules = [toSouth(), exclusion({ members: ['west'] }), exclusion({ records: ['r-1'] }), exclusion({ purposes: ['HPAYMT'] })];
-  const named = async (delegate) => (await page('allowed', '', rules.map((rule) => ({ ...rule, delegate })))).wording.match(/decided by/g)?.length;
+  const named = async (delegate) => (await page('allowed', '', rules.map((rule) => ({ ...rule, delegate })), { byPath: A_LETTER })).wording.match(/decided by/g)?.length;
 
   assert.deepEqual([await named('did:key:daughter'), await named(null), await named(PIA)], [rules.length, undefined, undefined]);
 });

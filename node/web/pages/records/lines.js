@@ -60,6 +60,25 @@ export function withWarnings(line, row) {
   return { ...row, deed, tone: toneOf(line) };
 }
 
+/** @type {(line: Line) => string[]} Those of the line itself, without a result's earlier values. */
+export const ownRecords = (line) => [...new Set(/** @type {string[]} */ (line.ownRecords ?? line.records))];
+
+/** @type {(contents: Contents, line: Line) => string} */
+export const hiddenWord = ({ file }, line) => (line.records.length && file.hiddenMarks?.wordFor(ownRecords(line))) || '';
+
+/**
+ * A row's note begins by saying that its line is hidden.
+ * @param {Contents} contents
+ * @param {Line} line
+ * @param {Row} row
+ * @returns {Row}
+ */
+export function withHiddenMark(contents, line, row) {
+  const word = hiddenWord(contents, line);
+  if (!word) return row;
+  return { ...row, badge: row.badge && iconBadge('hide', 'off'), note: html`<b>${word}</b>${row.note ? html` · ${row.note}` : omitted}` };
+}
+
 /** @type {(line: Line) => string} */
 export const resultTitle = (line) => layName(line.codes) || line.title;
 
@@ -75,7 +94,8 @@ export const entry = (line, row) => html`<li class="entry" data-mark=${line.mark
  * @param {Line} line
  * @param {Row} row
  */
-export const openingEntry = (contents, line, row) => entry(line, buttonRow(() => openLine(contents, line), withWarnings(line, row)));
+export const openingEntry = (contents, line, row) =>
+  entry(line, buttonRow(() => openLine(contents, line), withHiddenMark(contents, line, withWarnings(line, row))));
 
 /**
  * @param {Contents} contents

@@ -6,7 +6,7 @@ import { PLAIN_ORDER, plainSection } from '../chart/plain.js';
 import { buttonRow, iconBadge } from '../rows.js';
 import { day, grouped, instant } from '../summary/entries.js';
 import { html } from '../template.js';
-import { briefDay, card, ICONS, pageLink, resultTitle } from './lines.js';
+import { briefDay, card, ICONS, ownRecords, pageLink, resultTitle, withHiddenMark } from './lines.js';
 import { resultAddress } from './result.js';
 
 /** @typedef {import('../chart/contents.js').Contents} Contents */
@@ -47,7 +47,7 @@ function newsIn(contents, newest) {
   const weekAgoMs = Date.parse(contents.now) - WEEK_MS;
   const knowsWeek = newest && newest.sinceMs < weekAgoMs;
   /** @param {Line} line */
-  const isNew = (line) => (line.ownRecords ?? line.records).some((/** @type {string} */ record) => {
+  const isNew = (line) => ownRecords(line).some((record) => {
     const added = newest?.records.get(record)?.time;
     return added ? Date.parse(added) > weekAgoMs : !knowsWeek && line.at > weekAgoMs;
   });
@@ -81,7 +81,7 @@ function newsRow(contents, { id, lines }) {
     title: lines.length > 1 ? words('own.andMore', { title, count: lines.length - 1 }) : title,
     end: briefDay(first.when),
   };
-  if (id === 'notes') return buttonRow(() => openLine(contents, first), row);
+  if (id === 'notes') return buttonRow(() => openLine(contents, first), withHiddenMark(contents, first, row));
   return pageLink(id === 'results' && lines.length === 1 ? resultAddress(contents.section(id).lines, first) : id, row);
 }
 

@@ -17,6 +17,7 @@ import { sectionPage } from './section.js';
  * @property {number} years How far back the timeline goes.
  * @property {import('../chart/contents.js').RecordFile} [file]
  * @property {import('../my_implants.js').Implants | null} [implants] null if the hospital has not answered
+ * @property {import('../sharing/access_list.js').AccessList | null} [access] only if she hides something; null if that could not be asked
  * @property {import('./news.js').Newest} [newest]
  * @property {(changes: Partial<View>) => void} update
  * @property {() => Promise<void>} loadImplants

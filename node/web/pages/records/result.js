@@ -8,8 +8,8 @@ import { unique } from '../summary/entries.js';
 import { smallPlot } from '../summary/series.js';
 import { html, omitted, svg } from '../template.js';
 import { nothing } from '../view.js';
-import { recordFoot, showRecords, wholeRecords } from '../whole_record.js';
-import { briefDay, capitalised, card, joined, remarksOf, resultTitle, toneOf, warningsOf } from './lines.js';
+import { hiddenCard, recordFoot, showRecords, wholeRecords } from '../whole_record.js';
+import { briefDay, capitalised, card, joined, ownRecords, remarksOf, resultTitle, toneOf, warningsOf } from './lines.js';
 
 /** @typedef {import('../chart/contents.js').Contents} Contents */
 /** @typedef {import('../chart/contents.js').Line} Line */
@@ -24,9 +24,6 @@ const VALUE_ROOM = { x: 30, y: 16 };
 const DAY_ROOM = { x: 76, y: Infinity };
 /** @type {WeakMap<object, Map<string, unknown>>} For each file: the actions below its results. A fold must stay open while records arrive. */
 const feet = new WeakMap();
-
-/** @type {(line: Line) => string[]} The records of the result itself, without those of earlier values. */
-const ownRecords = (line) => unique(line.ownRecords ?? line.records);
 
 /**
  * A record's id, and which of its results is meant. The name of a test must not stay in the browser's history.
@@ -143,7 +140,7 @@ function footOf({ file }, line) {
   const [record, ...others] = unique([...ownRecords(line), ...line.history ? [] : line.records, ...(line.antibiogram ?? []).flatMap(ownRecords)]);
   const known = feet.get(file) ?? new Map();
   feet.set(file, known);
-  const key = [record, ...others].join();
+  const key = [record, ...others, file.hiddenMarks?.isHidden(record)].join();
   if (!known.has(key)) {
     known.set(key, html`${recordFoot(file, record, [])}${
       others.length ? html`<details><summary>${words('own.sameResult')}</summary>${wholeRecords(file, others)}</details>` : omitted}`);
@@ -170,6 +167,7 @@ export function resultPage(contents, address) {
     body: html`
       <section id="result">
         ${valueCard(line)}
+        ${hiddenCard(contents.file, ownRecords(line)[0])}
         ${antibiogram(line.antibiogram ?? [])}
         ${otherValues(contents, line)}
         ${line.series?.some((/** @type {Series} */ { isPartial }) => isPartial) ? olderOf(contents, contents.lacks('results')) : omitted}

@@ -9,7 +9,9 @@ import { grouped } from '../summary/entries.js';
 import { html, omitted } from '../template.js';
 import { icon } from '../view.js';
 import { showRecords } from '../whole_record.js';
-import { briefDay, capitalised, card, entry, foldItem, joined, letterEntry, openingEntry, pageLink, remarksOf, resultTitle, withWarnings } from './lines.js';
+import {
+  briefDay, capitalised, card, entry, foldItem, hiddenWord, joined, letterEntry, openingEntry, pageLink, remarksOf, resultTitle, withHiddenMark, withWarnings,
+} from './lines.js';
 import { resultAddress } from './result.js';
 
 /** @typedef {import('../chart/contents.js').Contents} Contents */
@@ -83,15 +85,17 @@ function medicineCards(contents, section) {
 }
 
 /**
+ * @param {Contents} contents
  * @param {Line[]} all The results, among which a line has its address.
  * @param {Line} line
  */
-function resultEntry(all, line) {
+function resultEntry(contents, all, line) {
   const title = resultTitle(line);
   const remarks = remarksOf(line).filter((remark) => remark !== line.trend);
   const isShort = line.value.length <= END_LETTERS_MAX;
   const note = joined([!isShort && !line.isProse && line.value, !line.mark && line.flag, title !== line.title && line.title, briefDay(line.when), ...remarks]);
-  return entry(line, pageLink(resultAddress(all, line), withWarnings(line, { title, note, end: isShort && html`<b>${line.value}</b>` })));
+  const row = withWarnings(line, { title, note, end: isShort && html`<b>${line.value}</b>` });
+  return entry(line, pageLink(resultAddress(all, line), withHiddenMark(contents, line, row)));
 }
 
 /**
@@ -110,7 +114,7 @@ function cardsOf(contents, section) {
   const results = id === 'results' ? contents.section(id).lines : [];
   /** @type {DrawLine} */
   function draw(line) {
-    if (id === 'results' && line.passage === undefined) return resultEntry(results, line);
+    if (id === 'results' && line.passage === undefined) return resultEntry(contents, results, line);
     const hasDate = DATED.includes(id) || id === 'questionnaires' || line.passage !== undefined;
     const source = line.isDenial ? [] : [hasDate && dateOf(line), ...line.hospitals];
     return openingEntry(contents, line, { title: line.title, note: joined([line.value, ...remarksOf(line), ...source]) });
@@ -153,14 +157,17 @@ export function sectionPage(contents, view) {
   const id = view.address;
   const section = plainSection(contents, id);
   const { cards, folds = [] } = cardsOf(contents, section);
+  const hidesSome = section.lines.some((line) => hiddenWord(contents, line));
   return {
     title: plainSectionTitle(id),
     body: html`
       <section data-section=${id}>
-        <div class="section-notes">${gapsOf(contents, section)}${sectionRemarks(contents, section)}</div>
+        <div class="section-notes">${gapsOf(contents, section)}${sectionRemarks(contents, section)}${
+          view.access === null ? html`<p class="note">${words('own.hiddenUnknown')}</p>` : omitted}</div>
         ${id === 'devices' ? scannedImplants(contents, view) : omitted}
         ${cards}
         ${card([...folds, ...foldsOf(contents, section)])}
+        ${hidesSome ? html`<a class="hint-line" href="#allowed">${icon('info')}${words('own.toHidden')}</a>` : omitted}
         ${olderOf(contents, contents.lacks(id), id === 'alerts' ? 'chart.olderAlerts' : 'chart.older')}
       </section>`,
   };

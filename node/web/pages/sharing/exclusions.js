@@ -1,12 +1,11 @@
-// An opened block or hidden record, and how to make and end a block.
+// An opened block or hidden kind of records, and how to make and end a block.
 import { LETTERS, parseDid, rawId } from '../../js/bytes.js';
 import { endExclusion } from '../../js/ledger.js';
-import { get } from '../../js/node.js';
 import { listed, words } from '../../words/words.js';
 import { actorsOf, isToRead } from '../names.js';
 import { named, whose } from '../provisions.js';
 import { factList, smallPrint } from '../rows.js';
-import { doing, h, say } from '../view.js';
+import { h, say } from '../view.js';
 import { exclude } from './actions.js';
 import { consequence } from './consequence.js';
 import { hiddenBy } from './hidden.js';
@@ -27,47 +26,37 @@ export const exclusionTitle = (here, exclusion) => hiddenBy(exclusion).join(', '
  * @param {AccessList} list
  * @param {Rule} exclusion
  */
-export function exclusionPart(here, list, exclusion) {
-  const { consent, provision, emergency } = exclusion;
+export function exclusionFacts(here, list, exclusion) {
+  const { provision, emergency } = exclusion;
   const isHiding = hiddenBy(exclusion).length > 0;
-  const verb = isHiding ? 'unhide' : 'unblock';
   const isForAll = !actorsOf(provision).length;
+  const hiddenFrom = isForAll ? words('hidden.staff') : listed(named(here, provision));
+  return factList([
+    [words('about.hiddenFrom'), isHiding && [hiddenFrom, provision.records.length > 0 && smallPrint(words('hidden.repeats')), originOf(here, list, exclusion)]],
+    [words('about.blocked'), !isHiding && ruleLines(here, list, exclusion)],
+    [words('about.until'), isHiding && untilOf(exclusion)],
+    [words('about.limits'), isToRead(provision) && [
+      words(emergency ? 'allowed.evenThen' : 'allowed.butThen'),
+      isForAll && list.readingDelegates.map((did) => words('hidden.notFrom', { who: nameOf(here, did) })),
+      smallPrint(words('others.ownSystems')),
+    ]],
+  ]);
+}
+
+/**
+ * @param {any} here
+ * @param {AccessList} list
+ * @param {Rule} exclusion
+ */
+export function exclusionPart(here, list, exclusion) {
+  const { consent } = exclusion;
+  const verb = hiddenBy(exclusion).length ? 'unhide' : 'unblock';
   async function end() {
     await endExclusion(here.me, here.network, rawId(LETTERS.exclusion, consent));
     await here.go('allowed');
     say(words(`ended.${verb}`));
   }
-  const hiddenFrom = isForAll ? words('hidden.staff') : listed(named(here, provision));
-  return h('article', { class: 'exclusion', 'data-consent': consent },
-    factList([
-      [words('about.hiddenFrom'), isHiding && [hiddenFrom, provision.records.length > 0 && smallPrint(words('hidden.repeats')), originOf(here, list, exclusion)]],
-      [words('about.blocked'), !isHiding && ruleLines(here, list, exclusion)],
-      [words('about.until'), isHiding && untilOf(exclusion)],
-      [words('about.limits'), isToRead(provision) && [
-        words(emergency ? 'allowed.evenThen' : 'allowed.butThen'),
-        isForAll && list.readingDelegates.map((did) => words('hidden.notFrom', { who: nameOf(here, did) })),
-        smallPrint(words('others.ownSystems')),
-      ]],
-    ]),
-    provision.records.length > 0 && here.offers('records') && titlesButton(here, exclusion),
-    consequence(verb, [words(`then.${verb}`)], end));
-}
-
-/**
- * @param {any} here
- * @param {Rule} exclusion
- */
-function titlesButton(here, { provision, charts: [chart] }) {
-  async function showTitles() {
-    const { recordTitles } = await import('../record_titles.js');
-    const records = await Promise.all(provision.records.map((/** @type {string} */ id) => get(here.me, `/v1/records/${id}`)));
-    place.replaceChildren(recordTitles(here, records.map((record) => ({ ...record, chart }))));
-    place.focus();
-  }
-  const place = h('div', { class: 'consequence titles', tabindex: '-1' },
-    h('button', { onclick: doing(showTitles) }, words('hidden.showTitles', { count: provision.records.length })),
-    h('p', {}, words('activity.ownRead')));
-  return place;
+  return h('article', { class: 'exclusion', 'data-consent': consent }, exclusionFacts(here, list, exclusion), consequence(verb, [words(`then.${verb}`)], end));
 }
 
 /**

@@ -11,7 +11,7 @@ import { kindOf } from './recipients.js';
  */
 
 /**
- * The topics, the kinds or the number of records that an exclusion hides; none if it is not that simple.
+ * The topics or the kinds that an exclusion hides; none if it is not that simple. records/hidden_names.js names single records.
  * @param {Rule} exclusion
  * @returns {string[]}
  */
@@ -23,7 +23,7 @@ export function hiddenBy({ provision, status, withheld }) {
   const hasConditions = !isUnlimited({ ...provision, tags: [], categories: [], records: [], period: {}, provisions });
   if (!hasOneSubject || hasConditions || withheld || status !== 'active') return [];
   if (tags.length) return [labels.length ? labelWords(labels) : words('hidden.topic')];
-  if (records.length) return [words('hidden.records', { count: records.length })];
+  if (records.length) return [words('hidden.records')];
   return categories.map((/** @type {string} */ kind) => words(`kind.${kind}`));
 }
 
@@ -53,9 +53,8 @@ export function exceptedFor(here, list, recipient, exclusions = list.restriction
   }
   const binding = exclusions.filter(({ provision }) => isToRead(provision));
   const ofRecords = binding.filter((rule) => rule.provision.records.length && !actorsOf(rule.provision).length && hiddenBy(rule).length);
-  const count = new Set(ofRecords.flatMap(({ provision }) => provision.records)).size;
   const names = binding.filter((rule) => !ofRecords.includes(rule)).flatMap(namesOf);
-  if (count) names.push(words('hidden.records', { count }));
+  if (ofRecords.length) names.push(words('hidden.yours'));
 
   const added = list.account.activated.map(({ member }) => member);
   const hidesAllTopics = added.length > 0 && binding.some((rule) => rule.provision.tags.length && namesOf(rule)[0] === hiddenBy(rule)[0]);

@@ -17,6 +17,7 @@ import { addressOf, decidedBy, dormantWords } from './sentences.js';
 /**
  * @typedef {import('../../js/account.js').Rule} Rule
  * @typedef {import('./access_list.js').AccessList} AccessList
+ * @typedef {import('../records/hidden_names.js').NamedThing} NamedThing
  * @typedef {{ start?: string, end?: string }} Period
  */
 
@@ -29,8 +30,9 @@ const noteOf = (parts) => parts.filter(Boolean).join(' · ');
  * @param {any} here
  * @param {AccessList} list
  * @param {unknown} researchRow
+ * @param {NamedThing[]} things
  */
-export function accessLists(here, list, researchRow) {
+export function accessLists(here, list, researchRow, things) {
   const { readers } = list;
   const others = list.parties.filter((party) => !readers.includes(party));
   /** @param {Rule} exclusion */
@@ -44,7 +46,7 @@ export function accessLists(here, list, researchRow) {
     rowList(list.unblockedEmergencies.map((emergency) => emergencyRow(here, emergency)), { isAlarm: true }),
     rowList([...readers.map(row), researchRow], { id: 'can-read', heading: words('about.canRead') }) ?? h('div', { class: 'apart' }, nothing(words('allowed.none'))),
     rowList([...others.map(row), ...blocks.map((block) => blockRow(here, list, block))], { id: 'cannot-read', heading: words('about.cannotRead') }),
-    hiddenList(here, list, hidden),
+    hiddenList(here, list, hidden, things),
   ];
 }
 
@@ -168,26 +170,28 @@ function blockRow(here, list, block) {
 }
 
 /**
+ * A letter or an entry has one row, however many exclusions hide it.
  * The heading says from whom they are hidden, unless that differs between the rows.
  * @param {any} here
  * @param {AccessList} list
  * @param {Rule[]} hidden
+ * @param {NamedThing[]} things
  */
-function hiddenList(here, list, hidden) {
+function hiddenList(here, list, hidden, things) {
   const areAlike = hidden.every(({ provision, emergency }) => !emergency && !actorsOf(provision).length);
   const rows = hidden.map((exclusion) => {
-    const { consent, provision, charts } = exclusion;
+    const { consent, charts } = exclusion;
+    const thing = things.find(({ rules }) => rules.includes(exclusion));
+    if (thing && thing.rules[0] !== exclusion) return null;
     const isOwn = list.ownRules.includes(exclusion);
     const topic = isOwn && TOPICS.find((candidate) => isSwitch(exclusion, candidate));
     const notes = [
+      thing ? thing.about : !isOwn && here.names.hospitals(list.hospitalsOf(charts)),
       !areAlike && hiddenFrom(here, list, exclusion),
-      !isOwn && here.names.hospitals(list.hospitalsOf(charts)),
-      provision.records.length > 0 && words('hidden.since', { day: shortDay(exclusion.time) }),
-      provision.records.length > 1 && words('hidden.parts'),
       ...decidedBy(here, [exclusion]),
     ];
     return linkRow({ href: topic ? `#private/${topic.name}` : addressOf(consent), 'data-exclusion': consent }, {
-      badge: iconBadge('hide', 'off'), title: exclusionTitle(here, exclusion), note: noteOf(notes),
+      badge: iconBadge('hide', 'off'), title: thing?.title ?? exclusionTitle(here, exclusion), note: noteOf(notes),
     });
   });
   return rowList(rows, { id: 'hidden', heading: words(areAlike ? 'hidden.fromStaff' : 'hidden.title') });

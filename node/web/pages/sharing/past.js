@@ -1,9 +1,11 @@
 // The consents and exclusions that have ended.
 import { get, HISTORY_MISSING } from '../../js/node.js';
-import { time, words } from '../../words/words.js';
+import { listed, time, words } from '../../words/words.js';
 import { endOf } from '../names.js';
-import { sentence, terms } from '../provisions.js';
+import { named, sentence, terms } from '../provisions.js';
+import { smallPrint } from '../rows.js';
 import { doing, h, summary } from '../view.js';
+import { loadHiddenThings } from './hidden_loader.js';
 
 /** @typedef {import('../../js/account.js').Rule} Rule */
 
@@ -25,11 +27,18 @@ export function pastRow(here, past) {
  * @param {any} here
  * @param {Rule[]} past
  */
-export const pastCards = (here, past) => Promise.all(past.map(async (rule) =>
-  h('article', { class: 'card tight', 'data-past': rule.consent },
-    h('p', {}, sentence(here, rule)),
-    h('p', { class: 'soft' }, await howItEnded(here, rule)),
-    terms(here, rule))));
+export async function pastCards(here, past) {
+  // A letter that she hid twice in a year has a card for each time.
+  const things = (await Promise.all(past.map((rule) => loadHiddenThings(here, [rule])))).flat();
+  return Promise.all(past.map(async (rule) => {
+    const thing = things.find(({ rules }) => rules.includes(rule));
+    const who = thing?.isForAll ? words('hidden.staff') : listed(named(here, rule.provision));
+    return h('article', { class: 'card tight', 'data-past': rule.consent },
+      thing ? [h('p', {}, h('strong', {}, thing.title), ' ', smallPrint(thing.about)), h('p', {}, words('hidden.was', { who }))] : h('p', {}, sentence(here, rule)),
+      h('p', { class: 'soft' }, await howItEnded(here, rule)),
+      !thing && terms(here, rule));
+  }));
+}
 
 /**
  * @param {any} here
