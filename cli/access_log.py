@@ -742,7 +742,10 @@ def _brief_coverage(session: Session, found: PatientAccessReport) -> Iterator[st
         if each.state == "listed":
             period = f"from {_format_minute(each.since)} to {_format_minute(each.until)} UTC"
             yield f"Included: {hospital}'s own EHR{whose}, {period}."
-            yield from (f"  {format_log_source_coverage(source)}" for source in each.sources if source.missing_days)
+            # The period is that of all sources together, so it hides one that began late or has stopped.
+            do_differ = len({(source.first, source.last) for source in each.sources}) > 1
+            incomplete = (source for source in each.sources if source.missing_days or do_differ)
+            yield from (f"  {format_log_source_coverage(source)}" for source in incomplete)
         elif each.state != "no-log":
             yield f"Not included: {hospital}'s own EHR{whose}, because {_NOT_COVERED.get(each.state)}."
         yield from _log_warnings(each)

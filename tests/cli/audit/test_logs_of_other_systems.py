@@ -14,6 +14,7 @@ from openpyxl import Workbook
 from tests.support.fixtures.combined_audit_trail_fixtures import link, register, seal
 from tests.support.fixtures.logs_of_other_systems_fixtures import HEADER, MRN, SETTINGS
 from tests.support.operated_nodes import Operated, operated
+from tests.support.terminal import on_screen
 
 pytestmark = pytest.mark.slow
 
@@ -277,6 +278,20 @@ def test_days_without_a_delivery_are_named(tmp_path: Path) -> None:
             officer(network, "mistake", "--delivery", delivery_of(network, file), "--reason", "a test system")
         (source,) = officer(network, "deliveries")["coverage"]
         assert (source["missing_days"], source["missing"]) == (62, [["2026-10-01", "2026-12-01"]])
+
+
+def test_a_terminal_names_a_source_that_has_stopped_while_another_goes_on(tmp_path: Path) -> None:
+    with operated(tmp_path, settings=SETTINGS + SETTINGS.replace(".ehr", ".lab")) as network:
+        network.chain.wait(max(0, int(AFTER_THE_CASES - network.chain.time_s)))
+        register(network, "ida")
+        link(network, "ida", f"{MRN}|7")
+        for source, day in (("lab", "2026-10-01"), ("ehr", "2026-12-01")):
+            (file := network.folder / f"{source}.csv").write_text(f"{HEADER}{day} 08:00:00,7,nberg,Nina Berg,Chart\n")
+            take(network, file, "--source", source)
+
+        screen = on_screen(network, "audit patient ida --node north")
+
+    assert "lab has delivered from 2026-10-01 to 2026-10-01." in screen
 
 
 def test_a_workbook_is_read(north: Operated) -> None:
