@@ -10,6 +10,8 @@ import trio
 from caretrace.answers.gaps import RecordGap
 from caretrace.client.record_lists import list_records
 from caretrace.keys.did import parse_did
+from node.hospital.access_log import notices
+from node.hospital.access_log.entries import MISFILED_RECORD, Line
 from node.hospital.people.name_requests import PatientQuery
 from tests.support.operated_nodes import Operated, operated
 
@@ -191,6 +193,27 @@ def test_a_misfiled_read_names_the_readers_hospital_and_not_the_one_that_reports
 
     looks = desk.network.run("audit", "patient", "zoe", "--looks", "--prove", "--node", "north").stdout
     assert "physician south read a record of yours while it was in another file" in " ".join(looks.split())
+
+
+def test_a_misfiled_read_that_an_earlier_release_has_logged_is_not_logged_again(
+    desk: Desk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    desk.new_patient("rita")
+    desk.new_patient("yara")
+    (letter := desk.network.folder / "referral.txt").write_text("Dear Yara")
+    record = desk(f"record add {letter} --patient rita")["record"]
+    desk("practitioner enrol uwe --role physician")
+    desk("consent grant --patient rita --to uwe --purpose TREAT")
+    desk(f"record get {record} --as uwe --purpose TREAT --out {letter}.read")
+    withdraw = f"record withdraw {record} --wrong-patient --right-patient yara"
+    with monkeypatch.context() as earlier:
+        earlier.setattr(notices, "Line", lambda **fields: Line(**fields | {"what": MISFILED_RECORD}))
+        desk(withdraw)
+
+    desk(withdraw)
+
+    (row,) = desk("audit patient yara --looks")["looks"]
+    assert [each["what"] for each in row["entries"]] == [MISFILED_RECORD]
 
 
 def test_the_right_patient_sees_who_has_read_a_misfiled_pdf(desk: Desk) -> None:
