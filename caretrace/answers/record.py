@@ -111,7 +111,8 @@ class RecordOverview(Struct, kw_only=True):
 
     ``newest`` is the record that was added or corrected last. ``scope`` names the categories that a practitioner's
     consents cover, unless they cover all. ``not_asked`` are the hospitals that this one does not ask for the patient's
-    other charts. ``asked_nobody``: that is because it has no partners.
+    other charts. ``asked_nobody``: that is because it has no partners. ``counts_reads``: a consent may limit the number
+    of reads, so the allergies must be read first. Only the overview ``first`` tells that.
     """
 
     kinds: list[CategoryCount]
@@ -125,6 +126,26 @@ class RecordOverview(Struct, kw_only=True):
     ehr_copies: Omittable[list[EhrCopy]] = UNSET
     asked_nobody: Omittable[bool] = UNSET
     not_asked: Omittable[list[str]] = UNSET
+    counts_reads: Omittable[bool] = UNSET
+
+
+class ChartOverview(Struct, kw_only=True):
+    """One of a person's charts, and its hospital. It has no ``overview`` if the caller may not read it."""
+
+    patient: Did
+    member: str
+    overview: RecordOverview | None
+
+
+class PersonOverview(Struct, kw_only=True):
+    """The chart that a request names, and then its matches.
+
+    An overview has the gap ``linked`` only for a match that is not among these ``charts``. ``possible_at`` are the
+    hospitals with a chart about which a desk has yet to decide.
+    """
+
+    charts: list[ChartOverview]
+    possible_at: Omittable[list[str]] = UNSET
 
 
 class RecordRelease(Struct, kw_only=True):

@@ -40,6 +40,9 @@ _WITH_OWN_KEYS = (
     "or the waiting emergencies must be reviewed. Ask the hospital that has the records for the facts by telephone"
 )
 
+_NEWEST_EMERGENCIES = 8
+"""Each request with a token looks at so many, so its cost does not grow with a physician's years."""
+
 
 class BreakGlassService:
     """Opens emergencies (break-glass access), vouches for them, and finds the active ones."""
@@ -62,6 +65,11 @@ class BreakGlassService:
             for case, entry in found
             if entry.patient == patient and entry.practitioner == did and emergency_permits_reads(entry, now_ms)
         ]
+
+    def has_active_emergency(self, did: bytes) -> bool:
+        """Tell whether one of a person's newest emergencies now permits reading, for whichever patient."""
+        newest = list_emergencies(self._ledger.state, did, self._services.wall_ms(), limit=_NEWEST_EMERGENCIES)
+        return any(each.permits for each in newest.cases)
 
     async def open(self, user: UserWithKeys, request: EmergencyRequest) -> Emergency:
         """Open an emergency for a person who has just logged in, or return one that is already open.

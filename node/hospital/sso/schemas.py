@@ -24,6 +24,7 @@ from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.emergency import CATEGORIES_MAX
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RegisterRecords
+from node.formats.fhir.search import DOCUMENT
 
 _YEAR_9999_ENDS_S = 253_402_300_799
 
@@ -51,6 +52,9 @@ DEMOGRAPHICS = "/demographics"
 CANDIDATES = "/candidates"
 """POST ``CandidateRequest``: returns ``Candidates``, the records that a search has to read with ``READINGS``."""
 CANDIDATES_MAX = 1000
+JOINT_CANDIDATES = "/joint-candidates"
+"""POST ``JointCandidateRequest``: returns ``JointCandidates``, or the refusal of any of its searches."""
+JOINT_SEARCHES_MAX = 16
 CONSENT_REQUESTS = "/consent-requests"
 """POST ``ConsentRequest``: returns ``ConsentRequestId``. The patient sees the request on their page."""
 RECEIVED = "/received"
@@ -194,6 +198,7 @@ class Who(msgspec.Struct, frozen=True, kw_only=True):
     ``role`` is None if the node's settings have no role that the provider states; ``why_no_role`` then explains it.
     ``purposes`` are those for which a person may read, the default first. ``token_id`` is the token's ``jti``, for the
     hospital's access log. ``subject`` identifies a person at the provider; ``fhir_user`` may be empty.
+    ``is_in_emergency``: the person has an open break-glass access, so their searches must not wait for each other.
     """
 
     is_person: bool
@@ -208,6 +213,7 @@ class Who(msgspec.Struct, frozen=True, kw_only=True):
     subject: str = ""
     purposes: tuple[str, ...] = ()
     logged_in_s: int | None = None
+    is_in_emergency: bool = False
 
     def may(self, resource_type: str, act: str) -> bool:
         """Tell whether the scopes grant an interaction (one of ``cruds``) on a FHIR resource type."""
@@ -376,6 +382,14 @@ class CandidateRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown
     limit: Annotated[int, msgspec.Meta(ge=1, le=CANDIDATES_MAX)] = CANDIDATES_MAX
     height: Annotated[int, msgspec.Meta(ge=1, lt=1 << 62)] | msgspec.UnsetType = msgspec.UNSET
 
+    @property
+    def joinable(self) -> tuple[str, bool] | None:
+        """What other searches must have in common with this one to be listed with it; None if it is listed alone.
+
+        Only first pages have the same height. A list of DocumentReferences has the gaps of all types.
+        """
+        return None if self.height or self.records else (self.patient, self.kind == DOCUMENT)
+
 
 class Candidate(msgspec.Struct, frozen=True, kw_only=True):
     """A record that the caller may read, the id of its ``first`` version, and its position: the lowest comes first.
@@ -418,6 +432,24 @@ class Candidates(msgspec.Struct, frozen=True, kw_only=True):
     asked_nobody: bool = False
     not_asked: tuple[str, ...] = ()
     limited_charts: tuple[LimitedChart, ...] = ()
+
+
+class JointCandidateRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The first pages of several searches for one patient: all for DocumentReferences, or none."""
+
+    searches: Annotated[tuple[CandidateRequest, ...], msgspec.Meta(min_length=1, max_length=JOINT_SEARCHES_MAX)]
+
+    def __post_init__(self) -> None:
+        """Refuse searches that cannot share their gaps."""
+        shared = {search.joinable for search in self.searches}
+        if len(shared) > 1 or None in shared:
+            raise ValueError("only first pages for one patient can be listed together, and DocumentReferences apart")
+
+
+class JointCandidates(msgspec.Struct, frozen=True, kw_only=True):
+    """The response to each search, in their order."""
+
+    results: tuple[Candidates, ...]
 
 
 class DemographicsRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

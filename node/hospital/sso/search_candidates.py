@@ -1,6 +1,6 @@
 """Lists the records of one chart that a search has to decrypt, for a person who is logged in."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 
 from msgspec.structs import replace
@@ -14,8 +14,9 @@ from node.formats.fhir.search import DATES, DOCUMENT
 from node.hospital.ehr.gap_messages import FRESH_KINDS, WITH_OPTIONAL_TYPES, SyncCoverageQuery
 from node.hospital.ehr.gaps import ChartCompleteness
 from node.hospital.ehr.identity.discovery import sponsor_of_chart
+from node.hospital.ehr.identity.person_charts import GapListener, ignore_gaps
 from node.hospital.ehr.unserved import gaps_of_departed_members
-from node.hospital.member.batching import run_both
+from node.hospital.member.batching import run_both, run_concurrently
 from node.hospital.member.threads import in_thread
 from node.hospital.records.search.conversion_status import TYPES_OF_ORIGINALS
 from node.hospital.records.search.record_search import (
@@ -27,6 +28,7 @@ from node.hospital.records.search.record_search import (
     RecordSearchRequest,
 )
 from node.hospital.records.search.snapshot import has_records_above, version_at
+from node.hospital.records.search.unlisted import ListingFilter
 from node.hospital.services import NodeServices, add_custodian_fields
 from node.hospital.sso.lapsed_visits import find_lapsed_visit
 from node.hospital.sso.schemas import (
@@ -51,25 +53,21 @@ from node.ledger.views.access import PractitionerChartRights
 from node.ledger.views.limits import show_limits
 from node.ledger.views.record import show_record
 
-GapListener = Callable[[Sequence[RecordGap]], Awaitable[None]]
-"""Gets the hospitals' gaps early, while the custodians still wait for the block that logs the listing."""
-
-
-async def ignore_gaps(_gaps: Sequence[RecordGap]) -> None:
-    """Leave the gaps to the response, which has them too."""
-
 
 async def list_search_candidates(
-    services: NodeServices, user: LoggedInPerson, asked: CandidateRequest, on_gaps: GapListener = ignore_gaps
-) -> Candidates:
-    """List the next records of a search without decrypting them. The listing appears in the patient's trail.
+    services: NodeServices, user: LoggedInPerson, asked: Sequence[CandidateRequest], on_gaps: GapListener = ignore_gaps
+) -> list[Candidates]:
+    """List the next records of each search without decrypting them. The listing appears in the patient's trail.
+
+    Several searches must be ``joinable``.
 
     Raises:
-        SsoRequestError: the person may read nothing of this patient, or the request is not valid.
+        SsoRequestError: the person may read nothing of this patient, or a request is not valid.
     """
-    patient = parse_did_field(asked.patient, "patient")
+    patient = parse_did_field(asked[0].patient, "patient")
+    continued_at = asked[0].height
     state = services.ledger.state
-    if asked.kind not in DATES:
+    if any(each.kind not in DATES for each in asked):
         raise SsoRequestError(
             FailureKind.INVALID, "request.invalid", f"kind must be one of {', '.join(DATES)}", field="kind"
         )
@@ -83,17 +81,55 @@ async def list_search_candidates(
         detail = "only the people concerned and the node's operator can request this"
         raise SsoRequestError(FailureKind.NOT_PERMITTED, "http.not_yours", detail)
 
-    if asked.height and not await services.context.catch_up(asked.height):
+    if continued_at and not await services.context.catch_up(continued_at):
         detail = "this node does not have the block at which the search began"
         raise SsoRequestError(FailureKind.UNAVAILABLE, "node.behind", detail, retry_after_s=SOON_S)
 
     async def is_seen(record: bytes) -> bool:
         return await in_thread(rights.covers, record, reads_only=True)
 
-    request = RecordSearchRequest(
+    height = continued_at or services.ledger.head.height
+    requests = [_request_to_custodians(each, patient, user.did, height) for each in asked]
+    await services.listing_logger.log_listing(patient, user.did)
+    try:
+        selections = await _select_with_gaps(services, requests, on_gaps, is_continued=bool(continued_at))
+    except FhirError as error:
+        raise SsoRequestError(FailureKind.INVALID, error.code, str(error), field=error.field) from None
+    departed = await gaps_of_departed_members(state, patient, is_seen)
+    not_asked = await services.ehr.discovery.hospitals_not_asked(patient)
+    limited_charts = show_limits(rights, sponsor_of_chart(state, patient))
+
+    async def show(request: RecordSearchRequest, completeness: ChartCompleteness, hits: RecordSearchHits) -> Candidates:
+        page = hits.found[: request.limit - 1]
+        is_list = request.kind == DOCUMENT
+        statuses = await _find_statuses(services, request, page) if is_list else {}
+        shown = partial(_candidate, services.ledger.state, rights, statuses, height=hits.height, with_entry=is_list)
+        silent = (RecordGap(member=member, cause="unreachable", types=[]) for member in hits.unanswered)
+        found = Candidates(
+            sorted=tuple(shown(each, is_placed=True) for each in page),
+            unsorted=tuple(shown(each, is_placed=False) for each in hits.unsorted),
+            goes_on=len(hits.found) > len(page),
+            gaps=(*completeness.gaps, *silent, *departed),
+            ehr_copies=tuple(completeness.ehr_copies),
+            height=hits.height,
+            unanswered=tuple(hits.unanswered),
+            asked_nobody=not_asked.asked_nobody,
+            not_asked=tuple(not_asked.members),
+            limited_charts=limited_charts,
+        )
+        await add_custodian_fields(services, [each.entry for each in (*found.sorted, *found.unsorted) if each.entry])
+        return found
+
+    selected = zip(requests, selections, strict=True)
+    return await run_concurrently([partial(show, request, *selection) for request, selection in selected])
+
+
+def _request_to_custodians(asked: CandidateRequest, patient: bytes, reader: bytes, height: int) -> RecordSearchRequest:
+    """Ask for one record more than the page holds, to learn whether it goes on."""
+    return RecordSearchRequest(
         patient=patient,
-        reader=user.did,
-        height=asked.height or services.ledger.head.height,
+        reader=reader,
+        height=height,
         kind=asked.kind,
         category=asked.category,
         records=tuple(parse_id_field(IdKind.RECORD, each, "records") for each in asked.records),
@@ -102,33 +138,6 @@ async def list_search_candidates(
         after=None if asked.after is None else (asked.after[0], parse_id_field(IdKind.RECORD, asked.after[1], "after")),
         limit=asked.limit + 1,
     )
-    await services.listing_logger.log_listing(patient, user.did)
-    try:
-        (gaps, ehr_copies), hits = await _select_with_gaps(services, request, on_gaps, is_continued=bool(asked.height))
-    except FhirError as error:
-        raise SsoRequestError(FailureKind.INVALID, error.code, str(error), field=error.field) from None
-    found = hits.found
-    gaps += [RecordGap(member=member, cause="unreachable", types=[]) for member in hits.unanswered]
-    gaps += await gaps_of_departed_members(state, patient, is_seen)
-    statuses = await _find_statuses(services, request, found[: asked.limit]) if asked.kind == DOCUMENT else {}
-    shown = partial(
-        _candidate, services.ledger.state, rights, statuses, height=hits.height, with_entry=asked.kind == DOCUMENT
-    )
-    not_asked = await services.ehr.discovery.hospitals_not_asked(patient)
-    response = Candidates(
-        sorted=tuple(shown(each, is_placed=True) for each in found[: asked.limit]),
-        unsorted=tuple(shown(each, is_placed=False) for each in hits.unsorted),
-        goes_on=len(found) > asked.limit,
-        gaps=tuple(gaps),
-        ehr_copies=tuple(ehr_copies),
-        height=hits.height,
-        unanswered=tuple(hits.unanswered),
-        asked_nobody=not_asked.asked_nobody,
-        not_asked=tuple(not_asked.members),
-        limited_charts=show_limits(rights, sponsor_of_chart(state, patient)),
-    )
-    await add_custodian_fields(services, [each.entry for each in (*response.sorted, *response.unsorted) if each.entry])
-    return response
 
 
 async def _find_statuses(
@@ -152,40 +161,54 @@ async def _find_statuses(
 
 
 async def _select_with_gaps(
-    services: NodeServices, request: RecordSearchRequest, on_gaps: GapListener, *, is_continued: bool
-) -> tuple[ChartCompleteness, RecordSearchHits]:
-    """Ask for a chart's gaps and for its records in one round trip.
+    services: NodeServices, requests: Sequence[RecordSearchRequest], on_gaps: GapListener, *, is_continued: bool
+) -> list[tuple[ChartCompleteness, RecordSearchHits]]:
+    """Ask for a chart's gaps and for the records of each search in one round trip.
 
-    Once the gaps are known, this node's ledger has all other records. If it got new ones, a new search begins again,
-    while the first may still wait for its block. Still later records are in a gap, or came after the request.
+    Once the gaps are known, this node's ledger has all other records. If it got new ones, the searches begin again,
+    while the first may still wait for their block. Still later records are in a gap, or came after the request.
     """
     ledger = services.ledger
-    patient = request.patient
-    is_whole_chart = request.kind == DOCUMENT and not request.records
-    query = SyncCoverageQuery(fresh=FRESH_KINDS if is_whole_chart else (request.kind, WITH_OPTIONAL_TYPES))
+    first = requests[0]
+    patient = first.patient
+    is_whole_chart = first.kind == DOCUMENT and not first.records
+    kinds = dict.fromkeys(request.kind for request in requests)
+    query = SyncCoverageQuery(fresh=FRESH_KINDS if is_whole_chart else (*kinds, WITH_OPTIONAL_TYPES))
     search = services.record_search
     # Who names records by their ids knows of them already, and gets the refusal of each.
-    listing = search.unlisted.filter_for(patient, None if request.records else request.reader)
+    listing = search.unlisted.filter_for(patient, None if first.records else first.reader)
 
-    async def select_again_if_grown() -> RecordSearchHits | None:
-        if is_continued or not has_records_above(ledger.state, patient, request.height):
+    async def select_at(height: int) -> list[RecordSearchHits]:
+        return await run_concurrently([partial(search.select, replace(each, height=height)) for each in requests])
+
+    async def select_again_if_grown() -> list[RecordSearchHits] | None:
+        if is_continued or not has_records_above(ledger.state, patient, first.height):
             return None
-        newest = replace(request, height=ledger.head.height)
-        hits, _ = await run_both(partial(search.select, newest), listing.ask_custodians)
+        hits, _ = await run_both(partial(select_at, ledger.head.height), listing.ask_custodians)
         return hits
 
-    async def follow_gaps() -> tuple[ChartCompleteness, RecordSearchHits | None]:
+    async def follow_gaps() -> tuple[ChartCompleteness, list[RecordSearchHits] | None]:
         found, _ = await run_both(partial(services.chart_gaps.find, patient, query), listing.ask_custodians)
         hits, _ = await run_both(select_again_if_grown, partial(on_gaps, found.gaps))
         return found, hits
 
-    followed, first = await run_both(follow_gaps, partial(search.select, request))
+    followed, earlier = await run_both(follow_gaps, partial(select_at, first.height))
     completeness, newer = followed
-    selection = await search.without_unlisted(request, newer or first, listing)
-    gaps, ehr_copies = await listing.select_news(completeness.gaps, completeness.ehr_copies)
-    if listing.is_closed:
-        services.refused_openings.report(patient, request.reader)
-    return ChartCompleteness([*gaps, *listing.gaps], ehr_copies), selection
+
+    async def narrow(
+        request: RecordSearchRequest, hits: RecordSearchHits, own: ListingFilter
+    ) -> tuple[ChartCompleteness, RecordSearchHits]:
+        selection = await search.without_unlisted(request, hits, own)
+        gaps, ehr_copies = await own.select_news(completeness.gaps, completeness.ehr_copies)
+        return ChartCompleteness([*gaps, *own.gaps], ehr_copies), selection
+
+    # A record that one search may not list is no gap of the others.
+    filters = [listing.copy() for _ in requests]
+    searches = zip(requests, newer or earlier, filters, strict=True)
+    selections = await run_concurrently([partial(narrow, *each) for each in searches])
+    if any(each.is_closed for each in filters):
+        services.refused_openings.report(patient, first.reader)
+    return selections
 
 
 def _fhir_type_of(hit: RecordSearchHit) -> str | None:

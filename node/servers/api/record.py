@@ -21,14 +21,16 @@ The rules:
 Example: a chart has 12 records, and the patient keeps the two oldest from a physician. With ``limit=10``, the physician
 gets ten records, no gap and no ``next``.
 
+``GET /v1/charts`` has the overviews of all charts of a person (``person_overview``).
 Related routes are in ``record_ingest``, ``record_corrections``, ``record_erasure`` and ``record_review``.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 from operator import attrgetter
-from typing import Annotated
+from typing import Annotated, NamedTuple
 
 import msgspec
 import trio
@@ -38,7 +40,7 @@ from starlette.responses import Response
 
 from caretrace.answers.gaps import RecordGap
 from caretrace.answers.limits import LimitedChart
-from caretrace.answers.record import Record, RecordFileNames, RecordOverview, RecordPage, RecordRelease
+from caretrace.answers.record import PersonOverview, Record, RecordFileNames, RecordOverview, RecordPage, RecordRelease
 from caretrace.keys.did import DidError, parse_did
 from caretrace.operations import record as operations
 from caretrace.protocol.codec import Bytes32, Bytes64
@@ -46,6 +48,7 @@ from caretrace.protocol.ids import IdKind
 from node.hospital.ehr.gap_messages import FRESH_KINDS, SyncCoverageQuery
 from node.hospital.ehr.gaps import ChartCompleteness
 from node.hospital.ehr.identity.discovery import sponsor_of_chart
+from node.hospital.ehr.identity.person_charts import GapListener, ignore_gaps
 from node.hospital.ehr.unserved import gaps_of_departed_members
 from node.hospital.member.batching import run_both
 from node.hospital.member.priorities import Priority, at_priority
@@ -80,7 +83,8 @@ from node.servers.api.delegates import (
     is_record_hidden_from_delegate,
 )
 from node.servers.api.people import list_patient_links
-from node.servers.api.record_overview import find_visible_groups, show_overview
+from node.servers.api.person_overview import show_person_overview
+from node.servers.api.record_overview import FIRST_SCREEN, find_visible_groups, show_overview
 from node.servers.api.responses import (
     Limit,
     PatientDid,
@@ -106,8 +110,38 @@ ForReader = Annotated[
     str,
     Query(max_length=128, description="on the node's socket: the DID of the practitioner who will read the records"),
 ]
+Overview = Annotated[str, Query(max_length=64, description="counts, first, summary, early, or a category")]
 AskedBy = Annotated[str, Query(max_length=128, description="the person who asks, for the access log")]
 _decode_release = msgspec.msgpack.Decoder(tuple[Bytes32, Bytes64]).decode
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _ListRequest:
+    """A request for the list or the overview of ``patients``: a chart, and the other DIDs that its patient has linked.
+
+    ``stated_reader`` returns the practitioner for whom the operator asks.
+    """
+
+    patients: Sequence[bytes]
+    overview: str
+    is_for_patient: bool
+    is_export: bool = False
+    is_later_page: bool = False
+    stated_reader: Callable[[], bytes | None] = lambda: None
+
+    @property
+    def charts_with_gaps(self) -> Sequence[bytes]:
+        return () if self.is_later_page else self.patients
+
+
+class _List(NamedTuple):
+    """What the hospitals have said about a list. ``reader`` is a practitioner who does not act for the patient."""
+
+    reader: bytes | None
+    listing: ListingFilter
+    select: RecordFilter
+    completeness: ChartCompleteness
+    conversions: ConversionStatus
 
 
 def _redirect_to_new_id(record: str) -> Response:
@@ -133,7 +167,7 @@ class RecordRoutes:
         linked: bool = False,
         before: RecordsBefore = "",
         limit: Limit = LIST_LENGTH_MAX,
-        overview: Annotated[str, Query(max_length=64, description="counts, summary, early, or a category")] = "",
+        overview: Overview = "",
         signed_pass: Pass = "",
         export: bool = False,
         for_reader: ForReader = "",
@@ -143,67 +177,104 @@ class RecordRoutes:
         ``linked``: also those of other DIDs that the patient told this member of, at most ``limit`` for each DID.
         ``overview``: count all records by category instead, and name only those of a category or of the summary.
         ``early`` names the summary's safety records that can be read at the same time as the allergies. There are none
-        if a consent counts reads, because the allergies must get those.
+        if a consent counts reads, because the allergies must get those. ``first``, which the pages use, names both.
         The patient's own request makes hospitals synchronise the chart from their EHRs; in full with ``export``.
         With ``for_reader``, ``export`` also omits the records that the ledger refuses that practitioner.
         Only a record's newest version names more than 64 ``versions``.
         """
         did = parse_did_param(patient, "patient")
-        is_own = caller_may_read_for_patient(request, did)
-        is_for_patient = is_own or self._has_pass(request, did, signed_pass)
+        is_for_patient = caller_may_read_for_patient(request, did) or self._has_pass(request, did, signed_pass)
         others = [link.other for link in list_patient_links(self._services, did) if link.other] if linked else []
-        patients = list(dict.fromkeys([did, *others]))
-        query = SyncCoverageQuery(fresh=FRESH_KINDS, is_own=is_for_patient, is_export=is_for_patient and export)
+        asked = _ListRequest(
+            patients=list(dict.fromkeys([did, *others])),
+            overview=overview,
+            is_for_patient=is_for_patient,
+            is_export=export,
+            is_later_page=bool(before) and not overview,
+            stated_reader=partial(_stated_reader, for_reader, signed_pass),
+        )
+        if overview:
+            return await self._overview(request, asked)
+        reader, listing, select, (gaps, ehr_copies), _ = await self._begin_list(request, asked)
+        # A question about the records of a linked chart would tell their custodian that both are one person's.
+        listed_for = None if is_for_patient or linked else reader or asked.stated_reader()
+        select_listed = self._readable_by(listed_for, did, select, gaps, is_export=export)
+        # The last page may have ended with a message that has been converted since, and is no longer listed.
+        cursor = await _parse_cursor(self._services, asked.patients, select, before)
+        found = await _page_of_records(self._services, asked.patients, select_listed, cursor, limit)
+        if not asked.is_later_page and found.next and listing.decides_each:
+            # Clients take the gaps from the first page, so it needs those of the later ones.
+            await find_visible_groups(self._services, did, asked.patients, select, decides_each=True)
+        found.incomplete = [*gaps, *listing.gaps] or UNSET
+        found.ehr_copies = ehr_copies or UNSET
+        found.limited_access = self._limits_for(listed_for, did) or UNSET
+        await add_custodian_fields(self._services, found.records)
+        found.withheld = bool(await caller_as_restricted_delegate(request, self._services, did)) or UNSET
+        return found
+
+    @route("GET /v1/charts", reveals=DisclosureLevel.RECORDS, people=authorization.allow_practitioners)
+    async def charts(self, request: Request, patient: PatientDid, overview: Overview = "counts") -> PersonOverview:
+        """The overviews of a chart and of its matches, as in ``GET /v1/records``. All hospitals are asked at once.
+
+        It is refused if the caller may read none of them. Only this hospital's clinicians, who sign the request or have
+        logged in, get matches.
+        """
+
+        async def list_chart(chart: bytes, on_gaps: GapListener) -> RecordOverview:
+            is_own = caller_may_read_for_patient(request, chart)
+            asked = _ListRequest(patients=[chart], overview=overview or "counts", is_for_patient=is_own)
+            return await self._overview(request, asked, on_gaps)
+
+        named = parse_did_param(patient, "patient")
+        return await show_person_overview(self._services, request.scope.get("asked"), named, list_chart)
+
+    async def _begin_list(self, request: Request, asked: _ListRequest, on_gaps: GapListener = ignore_gaps) -> _List:
+        """Log a list for its patient, and ask the hospitals what it lacks and what it must leave out."""
+        did = asked.patients[0]
+        is_for_patient = asked.is_for_patient
         if not is_for_patient:
             # Attack: simultaneous entries in two trails show that both belong to one person. So only one is logged.
             await self._services.listing_logger.log_listing(did, caller_did(request))
-        reader = None if is_own else caller_did(request)
-        with_gaps = () if before and not overview else patients
+        reader = None if caller_may_read_for_patient(request, did) else caller_did(request)
         listing = self._services.record_search.unlisted.filter_for(did, reader)
-        charts, conversions = await self._ask_hospitals(with_gaps, query, did, reader, overview, listing)
+        charts, conversions = await self._ask_hospitals(asked, reader, listing, on_gaps)
         gaps, ehr_copies = await listing.select_news(
             [gap for each in charts for gap in each.gaps], [copy for each in charts for copy in each.ehr_copies]
         )
         if not is_for_patient:
-            self._report_if_refused(did, reader or _stated_reader(for_reader, signed_pass), listing)
+            self._report_if_refused(did, reader or asked.stated_reader(), listing)
         select = _seen_by(request, self._services, did, listing)
-        for each in with_gaps:
+        for each in asked.charts_with_gaps:
             gaps += await gaps_of_departed_members(self._ledger.state, each, partial(_is_selected, select))
-        if not overview:
-            # A question about the records of a linked chart would tell their custodian that both are one person's.
-            listed_for = None if is_for_patient or linked else reader or _stated_reader(for_reader, signed_pass)
-            select_listed = self._readable_by(listed_for, did, select, gaps, is_export=export)
-            # The last page may have ended with a message that has been converted since, and is no longer listed.
-            cursor = await _parse_cursor(self._services, patients, select, before)
-            found = await _page_of_records(self._services, patients, select_listed, cursor, limit)
-            if with_gaps and found.next and listing.decides_each:
-                # Clients take the gaps from the first page, so it needs those of the later ones.
-                await find_visible_groups(self._services, did, patients, select, decides_each=True)
-            found.incomplete = [*gaps, *listing.gaps] or UNSET
-            found.ehr_copies = ehr_copies or UNSET
-            found.limited_access = self._limits_for(listed_for, did) or UNSET
-            await add_custodian_fields(self._services, found.records)
-            found.withheld = bool(await caller_as_restricted_delegate(request, self._services, did)) or UNSET
-            return found
-        if not reader and overview != "counts":
-            conversions = await self._services.record_search.conversions_for_patient(did, caller_did(request))
-        delegates = [await caller_as_restricted_delegate(request, self._services, each) for each in patients]
+        return _List(reader, listing, select, ChartCompleteness(gaps, ehr_copies), conversions)
+
+    async def _overview(
+        self, request: Request, asked: _ListRequest, on_gaps: GapListener = ignore_gaps
+    ) -> RecordOverview:
+        services = self._services
+        did = asked.patients[0]
+        reader, listing, select, (gaps, ehr_copies), conversions = await self._begin_list(request, asked, on_gaps)
+        if not reader and asked.overview != "counts":
+            conversions = await services.record_search.conversions_for_patient(did, caller_did(request))
+        delegates = [await caller_as_restricted_delegate(request, services, each) for each in asked.patients]
         decides_each = any(delegates) or listing.decides_each
         with at_priority(Priority.READER):
-            visible = await find_visible_groups(self._services, did, patients, select, decides_each=decides_each)
-            shown = await show_overview(self._services, did, reader, visible, overview, conversions)
+            visible = await find_visible_groups(services, did, asked.patients, select, decides_each=decides_each)
+            shown = await show_overview(services, did, reader, visible, asked.overview, conversions, _silent_in(gaps))
         shown.incomplete = [*gaps, *listing.gaps] or UNSET
         shown.ehr_copies = ehr_copies or UNSET
         context: AuthorizationContext | None = request.scope.get("asked")
-        if context and not is_own and (access := context.treatment(did)):
+        if context and reader and (access := context.treatment(did)):
             shown.scope = UNSET if access.scope is None else sorted(access.scope)
-            not_asked = await self._services.ehr.discovery.hospitals_not_asked(did)
+            not_asked = await services.ehr.discovery.hospitals_not_asked(did)
             shown.not_asked = not_asked.members or UNSET
             shown.asked_nobody = not_asked.asked_nobody or UNSET
-            if overview == "early" and any(
+            if asked.overview in ("early", FIRST_SCREEN) and any(
                 access.is_counted(IdKind.RECORD.parse(each.record)) for each in shown.records
             ):
-                shown.records = []
+                shown.records = [each for each in shown.records if each.category == "allergy"]
+                if asked.overview == FIRST_SCREEN:
+                    shown.counts_reads = True
         return shown
 
     def _report_if_refused(self, patient: bytes, reader: bytes | None, listing: ListingFilter) -> None:
@@ -214,23 +285,22 @@ class RecordRoutes:
             services.refused_openings.report(patient, reader)
 
     async def _ask_hospitals(
-        self,
-        charts: Sequence[bytes],
-        query: SyncCoverageQuery,
-        patient: bytes,
-        reader: bytes | None,
-        overview: str,
-        listing: ListingFilter,
+        self, asked: _ListRequest, reader: bytes | None, listing: ListingFilter, on_gaps: GapListener
     ) -> tuple[list[ChartCompleteness], ConversionStatus]:
         """Ask for the gaps of some charts, a reader's converted originals and the ``listing``, in one round trip."""
         record_search = self._services.record_search
+        patient = asked.patients[0]
+        is_own = asked.is_for_patient
+        query = SyncCoverageQuery(fresh=FRESH_KINDS, is_own=is_own, is_export=is_own and asked.is_export)
         before = PEOPLE.get(self._ledger.state, patient)
 
         async def find_gaps() -> list[ChartCompleteness]:
-            return [await self._services.chart_gaps.find(each, query) for each in charts]
+            found = [await self._services.chart_gaps.find(each, query) for each in asked.charts_with_gaps]
+            await on_gaps([gap for each in found for gap in each.gaps])
+            return found
 
         async def ask_custodians(practitioner: bytes) -> ConversionStatus:
-            if not overview:
+            if not asked.overview:
                 await listing.ask_custodians()
                 return ConversionStatus()
             status, _ = await run_both(
@@ -270,7 +340,7 @@ class RecordRoutes:
         if reader is None or self._find_practitioner(reader, patient) is None:
             return select
         unlisted = self._services.record_search.unlisted
-        unreachable = {gap.member for gap in gaps if gap.cause == "unreachable" and not gap.types}
+        unreachable = _silent_in(gaps)
 
         async def select_readable(records: Sequence[bytes]) -> Sequence[bytes]:
             visible = await select(records)
@@ -350,6 +420,10 @@ class RecordRoutes:
             status = {"release.not_waiting": 404, "tx.not_committed": 504}.get(error.code, 403)
             raise ProblemError(status, error.code, str(error), hint=hint_for_code(error.code)) from None
         return RecordRelease(record=record, released=True)
+
+
+def _silent_in(gaps: Sequence[RecordGap]) -> set[str]:
+    return {gap.member for gap in gaps if gap.cause == "unreachable" and not gap.types}
 
 
 def _stated_reader(for_reader: str, signed_pass: str) -> bytes | None:

@@ -1,7 +1,7 @@
 """Counts a chart's records by category, and names those of its summary. It reads only the records that it names."""
 
 import heapq
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from functools import partial
 from itertools import takewhile
 
@@ -32,7 +32,9 @@ from node.servers.api.summary_records import (
     sort_by_year,
 )
 
-_PARTS = {"summary": (*SUMMARY_COUNTS,), "early": (*FOR_SAFETY, "device", "genetics")}
+FIRST_SCREEN = "first"
+_EARLY = (*FOR_SAFETY, "device", "genetics")
+_PARTS = {"summary": (*SUMMARY_COUNTS,), "early": _EARLY, FIRST_SCREEN: ("allergy", *_EARLY)}
 """The categories in the overviews that have several."""
 
 _Groups = list[tuple[GroupKey, Group]]
@@ -68,20 +70,25 @@ async def show_overview(
     visible: _Groups,
     listed: str,
     conversions: ConversionStatus,
+    silent: Collection[str],
 ) -> RecordOverview:
     """Count a patient's current records by category.
 
     ``listed`` is a category or one of ``_PARTS``. Its ``records`` are named, with only what a reader needs of them.
-    ``reader`` is a practitioner, or None in the patient's own chart.
+    ``reader`` is a practitioner, or None in the patient's own chart. The first screen does not wait again for
+    the ``silent`` hospitals. The others do, because without a hospital's dates they may miss its newest results.
     """
     state = services.ledger.state
     withheld = {*conversions.withheld}
     current = await in_thread(_by_category, services, visible, withheld, reads_only=True)
     counts = {kind: sum(len(group) for _, group in groups) for kind, groups in current.items()}
     named = {kind: sort_by_year(current[kind]) for kind in _PARTS.get(listed, (listed,)) if kind in current}
-    relevances = await sort_and_find_relevances(services, patient, reader, named)
+    skipped = silent if listed == FIRST_SCREEN else ()
+    relevances = await sort_and_find_relevances(services, patient, reader, named, skipped)
     summary = [each for kind in SUMMARY_COUNTS for each in choose_for_summary(kind, named.get(kind, []), relevances)]
     shown = summary if listed in _PARTS else named.get(listed, [])
+    if listed == FIRST_SCREEN:
+        shown = [*dict.fromkeys((*named.get("allergy", []), *shown))]  # No allergy is too old.
     delays = await _find_delays(services, [each for groups in current.values() for each in groups])
     disputes = await _find_disputes(services, shown)
     originals = {each.record: each for each in conversions.originals}

@@ -1,6 +1,6 @@
 """Chooses the records that a chart's summary opens: the newest by clinical date, in whichever order they have come."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from typing import NamedTuple
@@ -53,18 +53,23 @@ def sort_by_year(groups: Iterable[tuple[GroupKey, Group]]) -> list[DatedRecord]:
 
 
 async def sort_and_find_relevances(
-    services: NodeServices, patient: bytes, reader: bytes | None, categories: Mapping[str, list[DatedRecord]]
+    services: NodeServices,
+    patient: bytes,
+    reader: bytes | None,
+    categories: Mapping[str, list[DatedRecord]],
+    skipped: Collection[str],
 ) -> dict[bytes, Relevance]:
     """Have the custodians sort the long categories by date, and return the relevances of the newest records.
 
-    Other hospitals tell neither without a practitioner, the ``reader``, whose listing is in the patient's trail.
+    Other hospitals tell neither without a practitioner, the ``reader``, whose listing is in the patient's trail. The
+    ``skipped`` ones are not asked.
     """
     long = [name for name, most in SUMMARY_COUNTS.items() if len(categories.get(name, ())) > most]
-    sortings = [partial(_sort_by_date, services, patient, reader, name, categories[name]) for name in long]
+    sortings = [partial(_sort_by_date, services, patient, reader, name, categories[name], skipped) for name in long]
     if reader is None:
         await run_concurrently(sortings)
         return {}
-    find_relevances = partial(_find_relevances, services, patient, reader, categories)
+    find_relevances = partial(_find_relevances, services, patient, reader, categories, skipped)
     if any(len(categories[name]) > FOUND_MAX for name in long):  # The order then decides which records to ask about.
         await run_concurrently(sortings)
         return await find_relevances()
@@ -72,9 +77,14 @@ async def sort_and_find_relevances(
 
 
 async def _sort_by_date(
-    services: NodeServices, patient: bytes, reader: bytes | None, category: str, records: list[DatedRecord]
+    services: NodeServices,
+    patient: bytes,
+    reader: bytes | None,
+    category: str,
+    records: list[DatedRecord],
+    skipped: Collection[str],
 ) -> None:
-    dates = await services.record_search.newest_dates(patient, reader, category)
+    dates = await services.record_search.newest_dates(patient, reader, category, skipped)
     answered = {listed.custodian for listed in records if listed.record in dates}
     # If these hospitals have more records than a response holds, they have left out the older ones.
     is_cut = sum(listed.custodian in answered for listed in records) > FOUND_MAX
@@ -93,18 +103,22 @@ async def _sort_by_date(
 
 
 async def _find_relevances(
-    services: NodeServices, patient: bytes, reader: bytes, categories: Mapping[str, Sequence[DatedRecord]]
+    services: NodeServices,
+    patient: bytes,
+    reader: bytes,
+    categories: Mapping[str, Sequence[DatedRecord]],
+    skipped: Collection[str],
 ) -> dict[bytes, Relevance]:
     """Ask the custodians for paperwork and lasting facts among the newest ``FOUND_MAX`` records of each category."""
     crowded = [name for name in _WITH_LASTING if len(categories.get(name, [])) > SUMMARY_COUNTS[name]]
-    checked = (each.record for name in (*_WITH_PAPERWORK, *crowded) for each in categories.get(name, [])[:FOUND_MAX])
+    checked = (each for name in (*_WITH_PAPERWORK, *crowded) for each in categories.get(name, [])[:FOUND_MAX])
     found = dict[bytes, Relevance]()
 
     async def ask(records: tuple[bytes, ...]) -> None:
         request = RecordRelevanceRequest(patient, reader, services.ledger.head.header.height, records)
         found.update(await services.record_search.relevances(request))
 
-    records = tuple(checked)
+    records = tuple(each.record for each in checked if each.custodian not in skipped)
     async with trio.open_nursery() as nursery:
         for first in range(0, len(records), FOUND_MAX):
             nursery.start_soon(ask, records[first : first + FOUND_MAX])

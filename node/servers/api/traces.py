@@ -45,7 +45,9 @@ TRACED_ELSEWHERE = frozenset(
     {
         # On the ledger.
         "GET /v1/records",
+        "GET /v1/charts",
         "POST /candidates",
+        "POST /joint-candidates",
         "POST /permits",
         "POST /emergencies",
         "POST /v1/records",

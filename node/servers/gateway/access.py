@@ -51,6 +51,7 @@ from node.hospital.sso.schemas import (
     CANDIDATES_MAX,
     CONTENT,
     EMERGENCIES,
+    JOINT_CANDIDATES,
     PERMITS,
     READINGS,
     RECEIVED,
@@ -61,6 +62,7 @@ from node.hospital.sso.schemas import (
     Candidates,
     Emergency,
     EmergencyRequest,
+    JointCandidates,
     Permit,
     PermitRequest,
     Permits,
@@ -139,9 +141,11 @@ async def find_candidate_records(fhir_request: FhirRequest, request: CandidateRe
     Raises:
         ProblemError: the caller may read nothing of this patient.
     """
+    list_jointly = partial(fhir_request.post, JOINT_CANDIDATES, JointCandidates)
     try:
         with _refused_as(fhir_request, "http.not_yours"):
-            return await fhir_request.post(CANDIDATES, Candidates, request)
+            found = await fhir_request.joint.list_candidates(request, list_jointly)
+            return found or await fhir_request.post(CANDIDATES, Candidates, request)
     except ProblemError as problem:
         if problem.code == "record.in_doubt":
             raise no_consent_error(fhir_request, problem.code, problem.detail) from None
@@ -316,10 +320,13 @@ class FhirRecordReader:
         request = partial(ReadingRequest, purpose=purpose, newest=newest, is_search=True)
         size = fhir_request.configuration.reads_together
         groups = [request(records=tuple(records[at : at + size])) for at in range(0, len(records), size)]
+        read = partial(fhir_request.post, READINGS, Readings, confirm="true")
         opening = trio.Lock()
+        if concurrency == 1 or not 0 < len(records) < size:
+            fhir_request.joint.leave()
 
         async def open_group(group: ReadingRequest) -> None:
-            found = await fhir_request.post(READINGS, Readings, group, confirm="true")
+            found = await fhir_request.joint.read(group, read, size)
             # One group at a time, because each may have a large record.
             async with opening:
                 await take_all(found)

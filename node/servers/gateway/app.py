@@ -23,7 +23,7 @@ There is no route for that type itself, so it takes ``GET /fhir/{type}/{id}``.
 
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, nullcontext
 from functools import partial
 from importlib.metadata import version
 from pathlib import Path
@@ -81,6 +81,7 @@ from node.servers.gateway.capabilities import (
     parse_request_target,
 )
 from node.servers.gateway.consent import ConsentDraftStore, ConsentHandlers
+from node.servers.gateway.joint_searches import ArrivingSearches, JointSearch
 from node.servers.gateway.known_until import with_known_until
 from node.servers.gateway.large_records import LargeRecordSpool
 from node.servers.gateway.patient_identity import cross_reference_patient_ids, match_patient
@@ -197,6 +198,7 @@ class FhirGateway(Authenticator):
         self._wall_ms = wall_ms
         self._folder = folder
         self._who = RequestBatcher[str, Who]()
+        self._searches = ArrivingSearches()
         self._holders: dict[str, Who] = {}
         self._holders_since_ms = 0
         self._about: tuple[Configuration, int] | None = None
@@ -268,18 +270,24 @@ class FhirGateway(Authenticator):
     async def admit(self, route: Route | None, request: Request) -> AsyncIterator[None]:
         """Have the node check the token, and whether its person was revoked. Then check the role and the scopes."""
         scope = request.scope
-        if not (route and route.anybody):
-            scheme, _, token = request.headers.get("authorization", "").partition(" ")
-            if scheme.lower() != "bearer" or not (token := token.strip()):
-                where = f"{scope['base']}/.well-known/smart-configuration says where to get one"
-                raise ProblemError(401, "token.missing", f"requests need an access token; {where}")
+        if route and route.anybody:
+            yield
+            return
+        scheme, _, token = request.headers.get("authorization", "").partition(" ")
+        if scheme.lower() != "bearer" or not (token := token.strip()):
+            where = f"{scope['base']}/.well-known/smart-configuration says where to get one"
+            raise ProblemError(401, "token.missing", f"requests need an access token; {where}")
+        # Before the first request to the node, so that the token's other searches wait for this one.
+        with self._searches.joining(token) if _may_share(scope["wanted"]) else nullcontext(JointSearch()) as joint:
             who = await self._holder(token, scope["wanted"])
-            logged_as = {"user": who.fhir_user or who.subject, "client": who.client}
+            if who.is_in_emergency:
+                joint.leave()
             scope["token"] = token
             scope["holder"] = who
-            scope["who"] = logged_as
+            scope["who"] = {"user": who.fhir_user or who.subject, "client": who.client}
+            scope["joint"] = joint
             _require_permitted(who, scope["wanted"])
-        yield
+            yield
 
     async def _holder(self, token: str, wanted: RequestTarget) -> Who:
         """Return a token's identity. Reading or storing one record takes the token to the node anyway."""
@@ -374,6 +382,7 @@ class FhirGateway(Authenticator):
             version=wanted.version,
             interaction=wanted.interaction,
             spool=large,
+            joint=scope["joint"],
         )
         return await self._handlers[self._route_of(wanted)](fhir_request)
 
@@ -393,6 +402,12 @@ class FhirGateway(Authenticator):
         endpoints = _login_endpoints(configuration, for_programs=_is_for_programs(configuration, base))
         said = base, configuration.member, version("caretrace"), format_time_ms(self._wall_ms()), endpoints
         return fhir_response(build_capability_statement(*said, registers_together=configuration.registers_together))
+
+
+def _may_share(wanted: RequestTarget) -> bool:
+    """Tell whether a request is a search that may wait for others. One for allergies never does."""
+    is_search = wanted.interaction == "search-type" and not wanted.operation
+    return is_search and wanted.kind in RECORD_TYPES and wanted.kind != "AllergyIntolerance"
 
 
 def _require_permitted(who: Who, wanted: RequestTarget) -> None:

@@ -59,6 +59,7 @@ from node.servers.gateway.capabilities import (
     RECORDS_PAGE_LENGTH_MAX,
     SUPPORTED,
 )
+from node.servers.gateway.joint_searches import JointSearch
 from node.servers.gateway.large_records import LargeRecordSpool
 from node.servers.gateway.token_socket import NodeResponse, Sink, TokenSocketClient, response_to_problem
 
@@ -615,6 +616,7 @@ class FhirRequest:
     version: int | None = None
     interaction: str = ""
     spool: LargeRecordSpool = field(default_factory=LargeRecordSpool)
+    joint: JointSearch = field(default_factory=JointSearch)
 
     def derive_uuid(self, name: str) -> str:
         """Return a UUID for something that exists only in this response."""

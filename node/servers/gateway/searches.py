@@ -150,10 +150,12 @@ async def find_search_page(
     make_scan: Callable[[FhirRequest, LocalPatient, dict[str, str]], "ChartSearchScan"],
     *,
     is_unpaged: bool = False,
+    patient: LocalPatient | None = None,
 ) -> SearchPage:
-    """Scan each chart that a search names, and return the requested page, or all matches."""
+    """Scan each chart that a search names, or that of ``patient``. Return the requested page, or all matches."""
     search = request.search
-    scans = [make_scan(request, *each) for each in (await _searched_patients(request)).items()]
+    searched = {patient: dict[str, str]()} if patient else await _searched_patients(request)
+    scans = [make_scan(request, *each) for each in searched.items()]
     # Ids name at most a page of records, but possibly of several patients.
     wants_all = is_unpaged or search.wants_total or bool(search.get("_id"))
     now_s = request.now_ms // 1000

@@ -8,9 +8,10 @@ are optional.
 ``$everything`` and ``$docref`` go through the list of all records, and keep the current ones of the wanted types. A
 record that is no R4 resource, such as a PDF, appears as its DocumentReference.
 
-``$summary`` runs one search for each type, and ``node.formats.summary`` builds the sections:
+``$summary`` runs one search for each type. They share one listing and one reading (``joint_searches``), and
+``node.formats.summary`` builds the sections:
 
-* Allergies, alerts, medicines and problems are searched first. If a consent limits the number of reads, they get them.
+* If a consent limits the number of reads, allergies, alerts, medicines and problems get them first.
 * Only the newest 50 Observations, reports and Encounters are read, and the section says so if there are more.
 * *Narratives* are the senders' own texts of their sections. They never use up a read of a consent with limits.
 * Gaps form the first section, "Missing information". Each section that may be incomplete says so too.
@@ -19,11 +20,12 @@ Example: a patient in intensive care has 300 vital signs since her last blood te
 So a second search reads the newest 50 laboratory results, and the summary has both.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
 import msgspec
+import trio
 from starlette.responses import Response
 from typing_extensions import override
 
@@ -36,14 +38,20 @@ from node.formats.summary.entries import SummaryEntry
 from node.formats.summary.narrative import build_narrative
 from node.formats.summary.repeats import LOINC, redirect_reports
 from node.formats.summary.sections import SUMMARY_TYPES, build_sections
-from node.hospital.member.batching import run_concurrently
+from node.hospital.member.batching import run_both, run_concurrently
 from node.hospital.sso.schemas import Candidate
 from node.ledger.views.rendering import format_time_ms
 from node.servers.api.responses import ProblemError
 from node.servers.gateway.access import FhirRecordReader, LedgerRecordEntry
 from node.servers.gateway.capabilities import RECORD_TYPES, patient_element_of
 from node.servers.gateway.incomplete import SearchGaps, coverage_bundle_meta
-from node.servers.gateway.people import LocalPatient, build_patient_resource, resolve_operation_patient
+from node.servers.gateway.joint_searches import JointSearch, SearchGroup
+from node.servers.gateway.people import (
+    LocalPatient,
+    build_patient_resource,
+    resolve_operation_patient,
+    resolve_patient,
+)
 from node.servers.gateway.requests import FhirRequest, FhirSearch, Json, Resource, build_searchset, fhir_response
 from node.servers.gateway.searches import (
     ChartSearchScan,
@@ -68,6 +76,7 @@ _IPS_PROFILES = [f"http://hl7.org/fhir/uv/ips/StructureDefinition/{each}-uv-ips"
 _ALERT_NAMES = {"Flag": "alerts", "Consent": "advance directives", "ServiceRequest": "orders that limit treatment"}
 _COMMENT_SECTION = "48767-8"
 _DOCUMENT_TYPES = (DOCUMENT, "Composition")
+_MakeScan = Callable[[FhirRecordReader, FhirRequest, LocalPatient, dict[str, str]], ChartSearchScan]
 
 
 class ChartOperationHandlers:
@@ -124,16 +133,11 @@ class ChartOperationHandlers:
         _require_scopes(request, [kind for kind in kinds if kind in RECORD_TYPES])
         patient = await resolve_operation_patient(request)
 
-        async def search(kind: str, scan: type[ChartSearchScan] = ChartSearchScan) -> tuple[str, SearchPage]:
-            newest = (("_sort", "-date"), ("_count", str(RESULTS_MAX))) if kind in _CUT_TYPES else ()
-            typed = replace(request, kind=kind, search=FhirSearch(kind, (("patient", patient.patient), *newest)))
-            return kind, await find_search_page(typed, partial(scan, self._reading), is_unpaged=not newest)
-
-        # If a consent limits the number of reads, the safety sections get them.
-        pages = await run_concurrently([partial(search, kind) for kind in _SAFETY_TYPES])
-        pages += await run_concurrently([partial(search, kind) for kind in kinds if kind not in _SAFETY_TYPES])
+        chart = await resolve_patient(request, {"reference": patient.patient})
+        pages = await self._search_types(request, chart, kinds)
         if dict(pages)["Observation"].next_page:  # A day of vital signs must not displace the laboratory results.
-            pages.append(await search("Observation", _LaboratoryScan))
+            results = _summary_search(request, chart, "Observation", JointSearch())
+            pages.append(("Observation", await self._find(results, chart, _LaboratoryScan)))
         uncopied = {kind: page.gaps.members_with("not_copied") for kind, page in pages}
         for kind, page in pages:
             page.gaps.discard("only_directives")  # A summary has no other orders.
@@ -142,32 +146,92 @@ class ChartOperationHandlers:
         if not any(page.matches for _, page in pages):
             for _, page in pages:
                 page.raise_if_refused()
-        tags = (tag for _, page in pages for each in page.matches for tag in values_at(each, "meta.tag.system"))
-        narratives = await self._find_narratives(request, patient) if SENDER_SYSTEM in tags else []
-        subject = await _build_patient_entry(request, patient)
+        narratives, subject = await run_both(
+            partial(self._find_narratives, request, chart, pages), partial(_build_patient_entry, request, patient)
+        )
         notices = _format_notices(pages, uncopied)
         return fhir_response(_build_summary(request, subject, pages, narratives, notices))
 
-    async def _find_narratives(self, request: FhirRequest, patient: LocalPatient) -> list[SummaryEntry]:
+    async def _search_types(
+        self, request: FhirRequest, chart: LocalPatient, kinds: Sequence[str]
+    ) -> list[tuple[str, SearchPage]]:
+        """Search a summary's types as one group. If a consent limits the number of reads, the safety types get them."""
+        group = SearchGroup()
+        safety = [_summary_search(request, chart, kind, JointSearch(group)) for kind in _SAFETY_TYPES]
+        others = [
+            _summary_search(request, chart, kind, JointSearch(group)) for kind in kinds if kind not in _SAFETY_TYPES
+        ]
+        safety_ended = trio.Event()
+
+        async def search_safety() -> list[SearchPage]:
+            try:
+                return await run_concurrently([partial(self._find, each, chart, ChartSearchScan) for each in safety])
+            finally:
+                safety_ended.set()
+
+        later = [partial(self._find, each, chart, partial(_LaterScan, safety_ended)) for each in others]
+        first, rest = await run_both(search_safety, partial(run_concurrently, later))
+        return [(search.kind, page) for search, page in zip((*safety, *others), (*first, *rest), strict=True)]
+
+    async def _find(self, search: FhirRequest, chart: LocalPatient, scan: _MakeScan) -> SearchPage:
+        """Return the first page of one of a summary's searches. Without ``_count``, that has all matches."""
+        is_unpaged = not search.search.get("_count")
+        try:
+            return await find_search_page(search, partial(scan, self._reading), is_unpaged=is_unpaged, patient=chart)
+        finally:
+            search.joint.leave()
+
+    async def _find_narratives(
+        self, request: FhirRequest, chart: LocalPatient, pages: Sequence[tuple[str, SearchPage]]
+    ) -> list[SummaryEntry]:
         """Return the senders' own texts of their sections. The searches for the sections' facts report the gaps."""
-
-        async def search(scan: type[ChartSearchScan], count: int, *given: tuple[str, str]) -> SearchPage:
-            parameters = (("patient", patient.patient), ("_sort", "-date"), ("_count", str(count)), *given)
-            typed = replace(request, kind=DOCUMENT, search=FhirSearch(DOCUMENT, parameters))
-            return await find_search_page(typed, partial(scan, self._reading))
-
-        if not _may_search(request, DOCUMENT):
+        tags = (tag for _, page in pages for each in page.matches for tag in values_at(each, "meta.tag.system"))
+        if SENDER_SYSTEM not in tags or not _may_search(request, DOCUMENT):
             return []
+        group = SearchGroup()
+
+        def search(scan: _MakeScan, count: int, *given: tuple[str, str]) -> Callable[[], Awaitable[SearchPage]]:
+            parameters = (("patient", chart.patient), ("_sort", "-date"), ("_count", str(count)), *given)
+            typed = replace(request, kind=DOCUMENT, search=FhirSearch(DOCUMENT, parameters), joint=JointSearch(group))
+            return partial(self._find, typed, chart, scan)
+
         of_lists = [
-            partial(search, _NarrativeScan, NARRATIVES_MAX, ("category", f"{EXCERPT_SYSTEM}|{section}"))
+            search(_NarrativeScan, NARRATIVES_MAX, ("category", f"{EXCERPT_SYSTEM}|{section}"))
             for section in LIST_SECTIONS
         ]
         return [
             SummaryEntry(each, title_of(each), page.custodians[each["id"]])
-            for page in await run_concurrently([*of_lists, partial(search, _SectionTextScan, SECTION_TEXTS_MAX)])
+            for page in await run_concurrently([*of_lists, search(_SectionTextScan, SECTION_TEXTS_MAX)])
             for each in page.matches
             if each["status"] == "current"
         ]
+
+
+def _summary_search(request: FhirRequest, chart: LocalPatient, kind: str, joint: JointSearch) -> FhirRequest:
+    newest = (("_sort", "-date"), ("_count", str(RESULTS_MAX))) if kind in _CUT_TYPES else ()
+    return replace(request, kind=kind, search=FhirSearch(kind, (("patient", chart.patient), *newest)), joint=joint)
+
+
+class _LaterScan(ChartSearchScan):
+    """Uses up reads of a consent with limits only in its ``turn``."""
+
+    def __init__(
+        self,
+        turn: trio.Event,
+        reader: FhirRecordReader,
+        request: FhirRequest,
+        patient: LocalPatient,
+        named: dict[str, str],
+    ) -> None:
+        super().__init__(reader, request, patient, named)
+        self._turn = turn
+
+    @override
+    async def _open(self, candidates: list[Candidate], result: SearchResult) -> None:
+        if any(each.is_counted for each in candidates):
+            self._asked.joint.leave()
+            await self._turn.wait()
+        await super()._open(candidates, result)
 
 
 class _LaboratoryScan(ChartSearchScan):

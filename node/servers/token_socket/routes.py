@@ -4,7 +4,7 @@ It handles its own routes, whose messages ``node.hospital.sso`` declares, and fo
 routes. ``authentication`` decides who may send which.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -43,6 +43,7 @@ from node.hospital.sso.schemas import (
     EMERGENCIES,
     ENROLMENT,
     GATEWAY_REPORT,
+    JOINT_CANDIDATES,
     KEYS,
     PERMITS,
     READINGS,
@@ -67,6 +68,8 @@ from node.hospital.sso.schemas import (
     FailureKind,
     GatewayReport,
     IssuedToken,
+    JointCandidateRequest,
+    JointCandidates,
     Keys,
     PatientDemographics,
     PermitRequest,
@@ -218,7 +221,7 @@ class SsoComponents:
     batch_reader: BatchRecordReader
     emergencies: BreakGlassService
     demographics: Callable[[LoggedInPerson, str], Awaitable[PatientDemographics]]
-    candidates: Callable[[LoggedInPerson, CandidateRequest], Awaitable[Candidates]]
+    candidates: Callable[[LoggedInPerson, Sequence[CandidateRequest]], Awaitable[list[Candidates]]]
     consent_requests: ConsentRequester
     staff_roles: StaffRoleAuthoriser
     configuration: Configuration
@@ -296,6 +299,7 @@ class TokenSocketRoutes:
                 subject=login.subject,
                 purposes=login.purposes,
                 logged_in_s=login.logged_in_s,
+                is_in_emergency=did is not None and self._logins.emergencies.has_active_emergency(did),
             )
         return who
 
@@ -351,7 +355,21 @@ class TokenSocketRoutes:
         """Name the records that a search has to read, in their order."""
         body = decode_json(await request.body(), CandidateRequest)
         with at_priority(Priority.READER):
-            return await self._logins.candidates(await self._logins.people.identify(_person(request)), body)
+            (found,) = await self._logins.candidates(await self._logins.people.identify(_person(request)), [body])
+        return found
+
+    @route(
+        f"POST {JOINT_CANDIDATES}",
+        reveals=DisclosureLevel.RECORDS,
+        staff=SmartScopes(),
+        body=JSON.of(JointCandidateRequest),
+    )
+    async def joint_candidates(self, request: Request) -> JointCandidates:
+        """Do the same for several searches, which share their requests for gaps and matches."""
+        searches = decode_json(await request.body(), JointCandidateRequest).searches
+        with at_priority(Priority.READER):
+            found = await self._logins.candidates(await self._logins.people.identify(_person(request)), searches)
+        return JointCandidates(results=tuple(found))
 
     @route(
         f"POST {CONSENT_REQUESTS}",

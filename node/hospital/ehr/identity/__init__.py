@@ -9,6 +9,7 @@
 | ``partners`` | checks the setting that names the hospitals to ask |
 | ``consenting`` | remembers other hospitals' patients who have given this one a consent |
 | ``matched_charts`` | tells readers of a chart's matches |
+| ``person_charts`` | lists a chart and its matches at the same time |
 | ``activation`` | lets a patient add a matched chart to her account by letter; ``activation_upkeep`` ends that |
 | ``partner_mrns`` | finds a chart by its patient's MRN at a partner |
 | ``mrn_moves`` | moves MRNs with their records to another chart |

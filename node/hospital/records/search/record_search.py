@@ -259,7 +259,9 @@ class RecordSearchService:
                     nursery.start_soon(ask, member)
         return selection._replace(found=heapq.nsmallest(request.limit, selection.found, _rank))
 
-    async def newest_dates(self, patient: bytes, reader: bytes | None, category: str) -> dict[bytes, int]:
+    async def newest_dates(
+        self, patient: bytes, reader: bytes | None, category: str, skipped: Collection[str] = ()
+    ) -> dict[bytes, int]:
         """Return the dates of a category's newest records. Without a practitioner, only those of this member."""
         wanted = WHOLE_CATEGORY + category
         if reader is None:
@@ -278,7 +280,7 @@ class RecordSearchService:
                 after=None,
                 limit=FOUND_MAX,
             )
-            hits = (await self.select(request)).found
+            hits = (await self.select(request, skipped)).found
         dated = (hit for hit in hits if hit.kind is not None and abs(hit.position) < NEVER_MS)
         return {hit.record: -hit.position for hit in dated if self._entry(hit.record).category == category}
 

@@ -5,6 +5,7 @@ a search. What a read refuses silently is simply left out. A gap without types o
 protection, an opt-out or another chart's exclusion may close.
 """
 
+import copy
 from collections import defaultdict
 from collections.abc import Sequence
 from functools import partial
@@ -214,6 +215,16 @@ class ListingFilter:
         self._scopes = dict[str, ListingScope]()
         self._why_closed = dict[str, UnlistedCause]()
         self._gaps = set[tuple[str, str]]()
+
+    def copy(self) -> "ListingFilter":
+        """Return a filter that begins with the responses so far, for another list of the same request."""
+        other = copy.copy(self)
+        other._asked = {*self._asked}
+        other._with_data = {*self._with_data}
+        other._scopes = {**self._scopes}
+        other._why_closed = {**self._why_closed}
+        other._gaps = {*self._gaps}
+        return other
 
     @property
     def closed_custodians(self) -> set[str]:

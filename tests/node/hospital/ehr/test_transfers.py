@@ -420,8 +420,8 @@ async def test_a_chart_that_is_listed_again_at_the_height_of_its_match_keeps_its
     gaps = [RecordGap(member="south", cause="copying", types=[])]
 
     async def list_first_before_its_records(*arguments):
-        page = await list_search_candidates(*arguments)
-        return replace(page, height=1, sorted=(), gaps=(*page.gaps, gaps.pop())) if gaps else page
+        (page,) = await list_search_candidates(*arguments)
+        return [replace(page, height=1, sorted=(), gaps=(*page.gaps, gaps.pop())) if gaps else page]
 
     with patch.object(person_search, "list_search_candidates", list_first_before_its_records):
         assert await south.see("901") == [*BOTH, "source.copying"]
@@ -433,14 +433,14 @@ async def test_a_match_is_listed_beside_the_named_chart_and_counts_only_if_it_la
     await transfer(north, south)
     match_is_listed = trio.Event()
 
-    async def list_named_chart_last(services, user, request, *more):
-        if request.patient == encode_did(south.chart("901")):
+    async def list_named_chart_last(services, user, requests, *more):
+        if requests[0].patient == encode_did(south.chart("901")):
             with trio.fail_after(PATIENCE_S):
                 await match_is_listed.wait()
             await services.ehr.index.link_charts(south.chart("901"), north.chart("101"), grade, "the desk")
-        page = await list_search_candidates(services, user, request, *more)
+        pages = await list_search_candidates(services, user, requests, *more)
         match_is_listed.set()
-        return page
+        return pages
 
     with patch.object(person_search, "list_search_candidates", list_named_chart_last):
         assert [each for each in await south.see("901") if each in BOTH] == seen

@@ -235,6 +235,7 @@ TELLS = {
     "GET /v1/patient-files/matches": {"link"},
     "GET /v1/cases/{case}/linked": {"link"},
     "GET /v1/records": {"list", "news"},
+    "GET /v1/charts": {"list", "news", "link"},
     "POST /fhir/Patient/$match": {"address"},
     "GET /fhir/Patient/$ihe-pix": {"link"},
     "GET /fhir/Patient": {"death"},
@@ -273,7 +274,7 @@ NOT_ASKED = {
     """,
     "routes in the table send it, and the reader's node filters lists and gaps": """
         POST /candidates, POST /demographics, POST /emergencies, POST /readings, custody.search, custody.disclose,
-        custody.conversions, custody.raw_messages, source.gaps, source.gaps/2
+        custody.conversions, custody.raw_messages, source.gaps, source.gaps/2, POST /joint-candidates
     """,
     "it needs a permit, which is checked as for custody.key": """
         GET /fhir/Medication/{id}, POST /v1/accesses, POST /keys, custody.announce, custody.announce_group,
@@ -358,6 +359,9 @@ async def ask_routes(case: Case, client: Any) -> dict[str, set[str]]:
         await ask("GET /v1/cases/{case}/linked", IdKind.CASE.id(case.emergencies["south"]), markers=link)
     await ask("GET /v1/records", params={"patient": at_north}, markers=listed)
     await ask("GET /v1/records", params={"patient": at_north, "overview": "summary"}, markers=listed)
+    at_south = {"patient": encode_did(case.chart("south")), "overview": "first"}
+    await ask("GET /v1/charts", params=at_south, markers=listed | link)
+    await ask("GET /v1/charts", params={"patient": at_north, "overview": "first"}, markers=listed)
     await ask("POST /fhir/Patient/$match", json=case.south.ehr.resources[f"Patient/p{MRNS['south']}"])
     await ask("GET /fhir/Patient/$ihe-pix", params={"sourceIdentifier": mrn}, markers=link)
     await ask("GET /fhir/Patient", params={"identifier": mrn})

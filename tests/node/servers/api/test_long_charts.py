@@ -85,9 +85,9 @@ async def test_a_new_result_with_the_next_first_screen_and_search_takes_no_more_
     async def add_and_look():
         with counting_work() as work:
             await add_panels(town, 1)
-            counts, allergies, _ = [await town.overview(each) for each in ("counts", "allergy", "early")]
+            counts, first, *_ = [await town.overview(each) for each in ("counts", "first", "allergy", "early")]
             page = await town.town.gateway.ask("ito", "GET", f"/Observation?patient={DID}&_count=2")
-        assert allergies["records"]
+        assert first["records"]
         assert len(page["entry"]) == 2
         return work, next(each["count"] for each in counts["kinds"] if each["category"] == "laboratory")
 

@@ -513,8 +513,11 @@ async def test_safety_records_are_read_beside_the_allergies_unless_a_consent_cou
 
     async with letting_people_in(services_of(hospitals.nodes["north"], chain), hospitals.folder / "s") as client:
         listed = await client.get(f"/v1/records?patient={did(OTTO)}&overview=early", auth=By(ANA))
+        first = (await client.get(f"/v1/records?patient={did(OTTO)}&overview=first", auth=By(ANA))).json()
 
     assert [each["category"] for each in listed.json()["records"]] == early
+    assert [each["category"] for each in first["records"]] == ["allergy", *early]
+    assert first.get("counts_reads", False) == bool(uses)
 
 
 async def test_a_long_list_has_each_permitted_record_once(
