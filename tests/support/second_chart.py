@@ -11,8 +11,6 @@ from tests.support.running_network import RunningNetwork
 
 UNKNOWN_MATCH = r"/v1/audit/matched-charts/.* 403"
 """A third hospital does not know the match, so its pages verify her trail only in part."""
-CLOSED_MATCH = r"/v1/records\?patient=.* 403"
-"""A clinician's page also asks for the second chart, which an emergency on the first does not open."""
 _NORTH = ("--node", "north")
 _EAST = ("--node", "east")
 _SETTINGS = {("patient_number_system",): "urn:east", ("register_without_key",): True}

@@ -8,14 +8,21 @@ import { ask, post } from './node.js';
 const TOGETHER_MAX = 200; // One disclosure.
 const GROUPS_AT_ONCE = 4; // They share their blocks, and their round trips to the custodian.
 
-/** Read records, and call `each` as `readRecords` does. The node cites an open emergency where no consent applies. */
+/**
+ * Read records, and call `each` as `readRecords` does. The node cites an open emergency where no consent applies.
+ * Each custodian has its own requests, so no other's records wait in a response for a silent one.
+ */
 export async function readByLogin(me, records, each) {
-  const left = records.map(({ record }) => record);
-  const work = async () => {
-    while (left.length) await readGroup(me, left.splice(0, TOGETHER_MAX), each);
-  };
+  const custodians = [...new Set(records.map(({ custodian }) => custodian))];
+  const workers = custodians.flatMap((name) => {
+    const left = records.filter(({ custodian }) => custodian === name).map(({ record }) => record);
+    const work = async () => {
+      while (left.length) await readGroup(me, left.splice(0, TOGETHER_MAX), each);
+    };
+    return Array.from({ length: GROUPS_AT_ONCE }, work);
+  });
   // All are awaited, so that no record arrives after the error.
-  for (const result of await Promise.allSettled(Array.from({ length: GROUPS_AT_ONCE }, work))) {
+  for (const result of await Promise.allSettled(workers)) {
     if (result.status === 'rejected') throw result.reason;
   }
 }

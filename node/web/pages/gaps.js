@@ -126,7 +126,7 @@ const isRecent = ({ as_of: times }) => Object.entries(times)
 const hasGap = ({ incomplete = [] }, cause) => incomplete.some((gap) => gap.cause === cause);
 
 /** @type {(overview: Overview) => string} */
-const contentsOf = ({ kinds, newest }) => [newest, ...kinds.map(({ category, count }) => `${category} ${count}`)].join();
+export const contentsOf = ({ kinds, newest }) => [newest, ...kinds.map(({ category, count }) => `${category} ${count}`)].join();
 
 /**
  * What a chart must be drawn again for. A correction that could not be stored leaves only a lasting gap.

@@ -24,6 +24,7 @@ const ORDER = ['allergy', 'condition', 'medication', 'laboratory', 'vital-signs'
   'note', 'document', 'device', 'genetics'];
 const AT_ONCE_MAX = 64;
 const REDRAW_MS = 700; // While records arrive, those that are there are drawn so often.
+const FIRST_SCREEN_S = 10; // So long the list that came with the counts spares another.
 // For the records that somebody has opened: the last attempt to open each.
 const UNDER_WAY = new WeakMap();
 
@@ -40,13 +41,19 @@ export class RecordFile {
   failed = new Map();
   /** How many bills and questionnaires the summary has left closed, by category. */
   paperwork = new Map();
+  /** The overview that came with the list `first`. */
+  firstOverview;
   onChange = () => {};
   #lists = new Map();
   /** The category of each misfiled record, by id. The node counts them, because only their custodian knows. */
   #misfiled = new Map();
 
   static async of(here, patient, purposeOf) {
-    return new RecordFile(here, patient, purposeOf, await personOverview(here.me, { patient, overview: 'counts' }));
+    if (!here.me.isByLogin) return new RecordFile(here, patient, purposeOf, await personOverview(here.me, { patient, overview: 'counts' }));
+    const { records, ...overview } = await personOverview(here.me, { patient, overview: 'first' });
+    // No counted read may go to a record that has been replaced meanwhile.
+    const firstScreen = overview.counts_reads ? undefined : { records, untilS: nowS() + FIRST_SCREEN_S };
+    return new RecordFile(here, patient, purposeOf, { ...overview, firstScreen });
   }
 
   constructor(here, patient, purposeOf, overview) {
@@ -88,16 +95,33 @@ export class RecordFile {
     });
   }
 
-  /** The records of a category, or of the `summary`, that the reader can open now. */
+  /** The records of a category, of the `first` screen or of the `summary`, that the reader can open now. */
   async list(which) {
     if (!this.#lists.has(which)) {
-      const { records, ...overview } = await personOverview(this.here.me, { patient: this.patient, overview: which });
-      this.overview = overview;
-      if (which === 'summary') this.paperwork = new Map(overview.kinds.map(({ category, paperwork = 0 }) => [category, paperwork]));
+      const { firstScreen } = this.overview;
+      const records = which === 'first' && nowS() < firstScreen?.untilS ? firstScreen.records : await this.#ask(which);
+      if (which === 'first') this.firstOverview = this.overview;
       this.#lists.set(which, records.filter((each) => !(each.waits_until && this.mayWait)));
       for (const each of this.#lists.get(which)) this.listed.set(each.record, { ...this.listed.get(each.record), ...each });
     }
     return this.#lists.get(which).filter(({ record }) => !this.#misfiled.has(record));
+  }
+
+  async #ask(which) {
+    const { records, ...overview } = await personOverview(this.here.me, { patient: this.patient, overview: which });
+    this.overview = overview;
+    if (which === 'summary') this.paperwork = new Map(overview.kinds.map(({ category, paperwork = 0 }) => [category, paperwork]));
+    return records;
+  }
+
+  /** Stop showing records that were replaced, withdrawn or hidden after they were listed. */
+  forget(records) {
+    const gone = new Set(records.map(({ record }) => record));
+    for (const record of gone) {
+      this.listed.delete(record);
+      this.failed.delete(record);
+    }
+    for (const [which, list] of this.#lists) this.#lists.set(which, list.filter(({ record }) => !gone.has(record)));
   }
 
   /** Open records, show the progress in `told`, and return those that failed. */

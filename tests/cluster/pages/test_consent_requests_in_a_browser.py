@@ -37,7 +37,7 @@ def test_a_physician_asks_and_reads_what_the_patient_allows(network: RunningNetw
         ward.press("#test-patient")
         ward.press("#ask-patient")
         ward.write("#ask textarea", SAID)
-        check(ward, r"/v1/records\?patient=.* 403")
+        check(ward, r"/v1/charts\?patient=.* 403")
         ward.press("#ask button")
         ward.see("#not-let-in", "The patient can answer until")
 
@@ -53,10 +53,10 @@ def test_a_physician_asks_and_reads_what_the_patient_allows(network: RunningNetw
         phone.see("#can-read", "Dr Ben Osei")
         check(phone)
 
-        find_the_patient(ward, r"/v1/records\?patient=.* 403")
+        find_the_patient(ward, r"/v1/charts\?patient=.* 403")
         ward.press("[data-kind=laboratory] .show")
         ward.see("[data-kind=laboratory] tbody th", "Glucose")
-        check(ward, r"/v1/records\?patient=.* 403")
+        check(ward, r"/v1/charts\?patient=.* 403")
 
 
 def test_who_decides_for_a_patient_answers_a_request(network: RunningNetwork, pages: dict[str, str]) -> None:

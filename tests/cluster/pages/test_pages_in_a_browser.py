@@ -29,7 +29,7 @@ from tests.support.fixtures.pages_in_a_browser_fixtures import (
 )
 from tests.support.lying_node import flipped
 from tests.support.running_network import RunningNetwork, running_network, until
-from tests.support.second_chart import CLOSED_MATCH, UNKNOWN_MATCH, add_second_chart
+from tests.support.second_chart import UNKNOWN_MATCH, add_second_chart
 from tests.support.share_page import choose_hospital, share_now
 
 pytestmark = pytest.mark.cluster
@@ -82,7 +82,7 @@ def test_a_patient_sees_an_emergency_lets_the_physician_in_and_takes_it_back(
         see_that_nothing_has_happened(phone, ward, pages)
 
         break_the_glass(ward)
-        read(ward, "laboratory", "Glucose", CLOSED_MATCH)
+        read(ward, "laboratory", "Glucose")
         ward.see("#gaps", "has another chart of this patient")
         see_the_emergency(phone)
         let_the_physician_in(phone)

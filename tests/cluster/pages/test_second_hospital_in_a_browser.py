@@ -8,7 +8,7 @@ from tests.support.browser import browsing
 from tests.support.fixtures.pages_in_a_browser_fixtures import SAID, break_the_glass, check, open_row, read, sign_in
 from tests.support.fixtures.staff_pages_fixtures import staff_pages
 from tests.support.running_network import RunningNetwork, running_network
-from tests.support.second_chart import CLOSED_MATCH, add_second_chart
+from tests.support.second_chart import add_second_chart
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -28,12 +28,12 @@ def test_the_physician_is_told_whom_to_call_and_the_patient_who_agreed(tmp_path:
         browser.press("#glass button")
         browser.see("#second", "North Hospital found that an earlier emergency of yours was not justified")
         browser.see("#second", "East Hospital, North Hospital")
-        check(browser, r"/v1/records\?patient=.* 403")
+        check(browser, r"/v1/charts\?patient=.* 403")
         network.ask("access", "vouch", browser.see("#second .code"), "--yes", "--as", "dora", "--node", "east")
         network.settle()
         browser.press("#glass button")
         browser.see("#said", "Emergency access has begun")
-        read(browser, "laboratory", "Glucose", CLOSED_MATCH)
+        read(browser, "laboratory", "Glucose")
 
         sign_in(browser, pages["north"], "patient")
         assert "East Hospital, of another hospital, agreed" in open_row(browser, ".emergency")

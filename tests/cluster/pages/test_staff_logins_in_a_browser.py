@@ -16,6 +16,7 @@ from tests.support.fixtures.pages_in_a_browser_fixtures import DESKTOP, PHONE, S
 from tests.support.fixtures.staff_logins_in_a_browser_fixtures import LAPTOP, LOADED_BYTES, import_records, log_in
 from tests.support.patience import until
 from tests.support.running_network import RunningNetwork, running_network
+from tests.support.second_chart import add_second_chart
 from tests.support.source_tree import ROOT
 
 pytestmark = pytest.mark.cluster
@@ -39,7 +40,11 @@ WITHOUT_NAMES = """
     window.silent = [];
     window.fetch = async (asked, options) => (window.silent && String(asked).includes('patient-names/show')
       ? Response.json({ patients: [], unanswered: window.silent }) : ask(asked, options));"""
-NOT_LET_IN = r"/v1/records\?patient=.* 403"
+CHART_REQUESTS = """
+    const asked = performance.getEntriesByType('resource').map(({ name }) => new URL(name));
+    return asked.filter(({ pathname }) => /^.(v1.charts|v1.records|v1.patient-files.matches|readings)$/.test(pathname))
+      .map(({ pathname, searchParams }) => searchParams.get('overview') ?? pathname);"""
+NOT_LET_IN = r"/v1/charts\?patient=.* 403"
 
 
 @pytest.fixture(scope="module")
@@ -247,6 +252,33 @@ def ask_for_a_consent(pc: Browser, patient: str) -> None:
     pc.press("#ask button.main")
     pc.see("#said", "has your request")
     check(pc, NOT_LET_IN)
+
+
+def test_a_physician_reads_two_matched_charts_with_one_listing_for_the_first_screen(
+    network: RunningNetwork, nodes: dict[str, dict[str, str]], pc: Browser
+) -> None:
+    network.ask("key", "new", "mia", "--no-passphrase")
+    first = network.ask("patient", "register", "--as", "mia", "--node", "north")["patient"]
+    second = add_second_chart(network, "mia")
+    allergy = network.folder / "allergy.json"
+    for chart, node, substance in ((first, "north", "Penicillin"), (second, "east", "Latex")):
+        allergy.write_text(json.dumps({"resourceType": "AllergyIntolerance", "code": {"text": substance}}))
+        network.ask("record", "add", str(allergy), "--patient", chart, "--category", "allergy", "--node", node)
+        grant = ("--patient", chart, "--to", "north/physician", "--purpose", "TREAT", "--as", "mia")
+        network.ask("consent", "grant", *grant, "--node", "north")
+    network.settle()
+    pc.forget_logins()
+    pc.resize(*LAPTOP)
+    pc.open(nodes["north"]["staff_pages"])
+    log_in(pc, "Dr Kenji Ito")
+
+    pc.run("performance.clearResourceTimings(); location.hash = `patient/${arguments[0]}`", first)
+    pc.press("#open-summary")
+
+    pc.see("#chart[aria-busy=false]", "Tetanus vaccine")
+    assert "Penicillin" in pc.see("#warnings", "Latex")
+    assert sorted(pc.run(CHART_REQUESTS)) == [*["/readings"] * 3, "first", "summary"]
+    check(pc)
 
 
 def hard_chart() -> str:

@@ -96,7 +96,7 @@ def test_one_address_leads_to_a_consent_a_read_a_revocation_and_their_traces(
         browser.see("main", "State root")
         check_officers_list(browser, tmp_path)
         # The browser logs each refusal of a request, and Dr Novak's screen was refused the list of records.
-        assert [each for each in browser.complaints() if not re.search(r"/v1/records\?.* 403 ", each)] == []
+        assert [each for each in browser.complaints() if not re.search(r"/v1/charts\?.* 403 ", each)] == []
 
 
 def check_officers_list(browser: Browser, folder: Path) -> None:

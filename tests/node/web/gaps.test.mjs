@@ -153,7 +153,7 @@ test('Keep private does not say that nothing was found while the hospital copies
 
 test('a possible match has one notice, which names the hospital of the other chart', async () => {
   const incomplete = [gap('possible_match'), gap('possible_match')];
-  globalThis.fetch = async (address) => Response.json(String(address).includes('/matches') ? { linked: [], unanswered: [], possible_at: ['east'] } : { ...EMPTY, incomplete });
+  globalThis.fetch = async () => Response.json({ charts: [{ patient: PIA, member: 'north', overview: { ...EMPTY, incomplete } }], possible_at: ['east'] });
   const overview = await overviewOf({ me: { ...me, kind: 'practitioner', isByLogin: true, headers: {} } }, PIA);
 
   assert.match(drawn(gapLines(here, overview.incomplete)).wording, /^A chart at East[^.]*\. Ask your registration desk to check it\. Allergies may be missing\.$/);

@@ -123,26 +123,78 @@ test('allergies are read first and by themselves, no record is read twice, and c
   assert.doesNotMatch(later.place.textContent, /Open the summary|older/);
 });
 
-test('with a login, the medicines do not wait for the allergies, and a failed one is not tried twice', async () => {
-  const rows = ['laboratory', 'medication', 'allergy'].map((category) => ({ record: category, custodian: 'north', category, earlier: [] }));
-  const kinds = rows.map(({ category }) => ({ category, count: 1 }));
-  const me = { kind: 'staff', member: 'north', isByLogin: true };
-  const here = { me, names: new Names(me, []), hospitals: { member: 'north' }, opened: new Map() };
-  const lists = { allergy: [rows[2]], early: [rows[1]], summary: rows };
-  globalThis.fetch = async (address) => new Response(JSON.stringify({ kinds, records: lists[address.match(/overview=(\w+)/)[1]] }));
-  const failed = [];
-  let onMedicine;
-  const medicineTried = new Promise((resolve) => { onMedicine = resolve; });
-  async function readNothing([{ record }]) {
-    if (record === 'allergy') await medicineTried;
-    failed.push(record);
-    onMedicine();
-    return [];
-  }
+/** A clinician with a login at a node whose chart has `rows`. `requests` are those so far; `answer` may hold a reading back. */
+function loggedIn(rows, { more = {}, answer = async () => {} } = {}) {
+  const me = { kind: 'practitioner', did: 'did:key:ito', member: 'south', isByLogin: true };
+  const here = { me, names: new Names(me, []), hospitals: { member: 'south' }, opened: new Map() };
+  const requests = [];
+  globalThis.fetch = async (address, { body }) => {
+    if (address === '/readings') {
+      const { records } = JSON.parse(Buffer.from(body));
+      requests.push(`read ${records}`);
+      await answer(records);
+      return Response.json({ read: [], refused: records.map((record) => ({ record, code: 'custodian.unreachable' })) });
+    }
+    const [, which] = address.match(/^\/v1\/charts.*overview=(\w+)/);
+    requests.push(`list ${which}`);
+    const records = rows.map((record) => ({ record, custodian: record.split(' ')[0], category: record.split(' ')[1], earlier: [] }));
+    const first = records.filter(({ category }) => category === 'allergy' || (category === 'medication' && !more.counts_reads));
+    const kinds = [...new Set(records.map(({ category }) => category))].map((category) => ({ category, count: 1 }));
+    const overview = { kinds, newest: rows.at(-1), records: which === 'first' ? first : records, ...more };
+    return Response.json({ charts: [{ patient: 'did:key:pia', member: 'south', overview }] });
+  };
+  return { requests, choose: () => RecordFile.of(here, 'did:key:pia', (batch) => [[batch, 'TREAT', null]]) };
+}
 
-  await new Chart(new RecordFile(here, 'did:key:pia', readNothing, { kinds })).open();
+test('with a login, one listing serves the first screen, and a silent hospital delays no other', async () => {
+  let onLast;
+  const southIsRead = new Promise((resolve) => { onLast = resolve; });
+  const answer = ([record]) => (record === 'south laboratory' ? onLast() : record.startsWith('north') && southIsRead);
+  const rows = ['north', 'south'].flatMap((hospital) => ['allergy', 'medication', 'laboratory'].map((kind) => `${hospital} ${kind}`));
+  const { requests, choose } = loggedIn(rows, { answer });
 
-  assert.deepEqual(failed, ['medication', 'allergy', 'laboratory']);
+  await new Chart(await choose()).open();
+
+  assert.deepEqual([...requests].sort(), ['list first', 'list summary', ...rows.map((record) => `read ${record}`)].sort());
+});
+
+test('if a consent counts reads, nothing else is read until the allergies have had them', async () => {
+  const rows = ['north laboratory', 'north medication', 'south allergy'];
+  const answer = () => new Promise((resolve) => { setImmediate(() => resolve(requests.push('answered'))); });
+  const { requests, choose } = loggedIn(rows, { more: { counts_reads: true }, answer });
+
+  await new Chart(await choose()).open();
+
+  assert.deepEqual(requests.slice(1, 6), ['list first', 'read south allergy', 'answered', 'list summary', 'read north medication']);
+});
+
+for (const [title, more, shown] of [
+  ['is not shown beside the new one', {}, ['north allergy new']],
+  ['stays while its hospital is silent', { incomplete: [{ member: 'north', cause: 'unreachable', types: [] }] }, ['north allergy old', 'north allergy new']],
+  ['goes while another hospital is silent', { incomplete: [{ member: 'east', cause: 'unreachable', types: [] }] }, ['north allergy new']],
+  ['goes while an EHR is down', { incomplete: [{ member: 'north', cause: 'unreachable', types: ['Condition'] }] }, ['north allergy new']],
+  ['is not read if a consent counts reads', { counts_reads: true }, ['north allergy new']],
+]) {
+  test(`an allergy that has left the list since the patient was chosen ${title}`, async () => {
+    const rows = ['north allergy old'];
+    const file = await loggedIn(rows, { more }).choose();
+    rows[0] = 'north allergy new';
+
+    await new Chart(file).open();
+
+    assert.deepEqual([...file.listed.keys()], shown);
+  });
+}
+
+test('the list that came with the counts is not used after ten seconds', async (context) => {
+  const { requests, choose } = loggedIn(['north allergy']);
+  const chart = new Chart(await choose());
+  const laterMs = Date.now() + 11_000;
+  context.mock.method(Date, 'now', () => laterMs);
+
+  await chart.open();
+
+  assert.deepEqual(requests.slice(0, 2), ['list first', 'list first']);
 });
 
 test('the page names the hospital that did not answer, the one that refused, and what was not opened', async () => {

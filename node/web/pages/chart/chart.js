@@ -2,6 +2,7 @@
 // Records are opened only on demand, because each read is a line in the patient's trail.
 import { nowS } from '../../js/node.js';
 import { listed, time, words } from '../../words/words.js';
+import { contentsOf } from '../gaps.js';
 import { failures, recordSections } from '../record_list.js';
 import { html, omitted, render } from '../template.js';
 import { doing, troubleWords } from '../view.js';
@@ -18,7 +19,7 @@ import { tablesOf } from './tables.js';
 import { timeline } from './timeline.js';
 
 /** @typedef {import('./contents.js').RecordFile} RecordFile */
-/** @typedef {{ record: string, category: string, paperwork?: boolean }} ListedRecord */
+/** @typedef {{ record: string, category: string, custodian: string, earlier?: string[], paperwork?: boolean }} ListedRecord */
 /**
  * @typedef {object} Parts What a patient's pages take from the chart.
  * @property {unknown} notices Failures, and that more records have arrived.
@@ -40,6 +41,37 @@ const placeOf = (className) => Object.assign(document.createElement('div'), { cl
  * @param {RecordFile} file
  */
 const refresh = ({ here }) => doing(() => here.show());
+
+/** @param {ListedRecord} listed */
+const isAllergy = ({ category }) => category === 'allergy';
+
+/** @type {(records: ListedRecord[], others: ListedRecord[]) => ListedRecord[]} */
+function without(records, others) {
+  const ids = new Set(others.map(({ record }) => record));
+  return records.filter(({ record }) => !ids.has(record));
+}
+
+/**
+ * The records of an older list that have left the chart. A silent hospital shortens a list too, so its records stay
+ * unless they were corrected.
+ * @param {ListedRecord[]} older
+ * @param {ListedRecord[]} records
+ * @param {import('../gaps.js').Gap[]} gaps those of the newer list
+ */
+function goneFrom(older, records, gaps = []) {
+  const silent = gaps.filter(({ cause, types }) => cause === 'unreachable' && !types?.length).map(({ member }) => member);
+  const corrected = new Set(records.flatMap(({ earlier = [] }) => earlier));
+  return without(older, records).filter(({ record, custodian }) => corrected.has(record) || !silent.includes(custodian));
+}
+
+/**
+ * Fail only after all have ended, so that no record arrives after an error.
+ * @param {Promise<unknown>[]} tasks
+ */
+async function allEnded(tasks) {
+  await Promise.allSettled(tasks);
+  await Promise.all(tasks);
+}
 
 /** Paper says how old it is. */
 function stampPrintout() {
@@ -127,15 +159,17 @@ export class Chart {
     openCharts.set(here.opened, (openCharts.get(here.opened) ?? new Set()).add(patient));
     return this.#opening(async () => {
       this.#update({ wasTried: true });
-      const reading = /** @type {const} */ ([this.#readAllergies(), this.#readEarly()]);
-      await Promise.allSettled(reading); // No record may arrive after an error.
-      const [, early] = await Promise.all(reading);
-      /** @type {ListedRecord[]} */
-      const records = await this.#file.list('summary');
-      const { overview } = this.#file;
-      // Records that have failed a moment ago must not hold up the others.
-      const others = records.filter(({ record, category }) => !(category === 'allergy' || early.has(record)) || !this.#file.failed.has(record));
-      for (const isUrgent of [true, false]) await this.#read(others.filter(({ category }) => URGENT.includes(category) === isUrgent));
+      const file = this.#file;
+      const first = await this.#listFirstScreen();
+      // Each hospital discloses its allergies by themselves, so they wait for nothing else.
+      const readingFirst = allEnded([true, false].map((wanted) => this.#read(first.filter((each) => isAllergy(each) === wanted))));
+      // A consent that counts reads must leave them to the first screen. With an own key, the node does not tell of one.
+      const mustWait = !here.me.isByLogin || file.firstOverview.counts_reads;
+      const readingRest = mustWait ? readingFirst.then(() => this.#readRest(first, true)) : this.#readRest(first, false);
+      await allEnded([readingFirst, readingRest]);
+      const { records, overview } = await readingRest;
+      // The first list may be some seconds old, unless reads may be counted. Used up reads would shorten the second one.
+      if (!mustWait && contentsOf(overview) !== contentsOf(file.firstOverview)) file.forget(goneFrom(first, records, overview.incomplete));
       this.#loaded = overview;
     });
   }
@@ -155,17 +189,34 @@ export class Chart {
     });
   }
 
-  /** The summary's list waits for the hospitals to sort their records. This one does not. */
-  async #readAllergies() {
-    if (this.#contents.unopened('allergy')) await this.#read(await this.#file.list('allergy'));
+  /**
+   * List the allergies, and the other safety sections if the node reads for this person. Unlike the summary's list, this
+   * does not wait for the hospitals to sort their results.
+   * @returns {Promise<ListedRecord[]>}
+   */
+  async #listFirstScreen() {
+    if (this.#file.here.me.isByLogin) return this.#file.list('first');
+    return this.#contents.unopened('allergy') ? this.#file.list('allergy') : [];
   }
 
-  /** Read the other safety sections beside the allergies, if the node reads for this person. Return the ids of their records. */
-  async #readEarly() {
+  async #readAllergies() {
+    await this.#read((await this.#listFirstScreen()).filter(isAllergy));
+  }
+
+  /**
+   * List the summary, and read what the first screen lacks. Return that list, and its overview.
+   * @param {ListedRecord[]} first
+   * @param {boolean} inOrder whether the urgent records must be read before the others
+   */
+  async #readRest(first, inOrder) {
     /** @type {ListedRecord[]} */
-    const records = this.#file.here.me.isByLogin ? await this.#file.list('early') : [];
-    await this.#read(records);
-    return new Set(records.map(({ record }) => record));
+    const records = await this.#file.list('summary');
+    const { overview } = this.#file;
+    const rest = without(records, first);
+    const urgent = inOrder ? rest.filter(({ category }) => URGENT.includes(category)) : [];
+    await this.#read(urgent);
+    await this.#read(without(rest, urgent));
+    return { records, overview };
   }
 
   /**
