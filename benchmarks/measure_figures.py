@@ -29,7 +29,7 @@ from caretrace.client.errors import CareTraceError
 from testnet.cluster import interrupting_on_termination
 
 RUNS_FILE = ROOT / "build" / "measurements.json"
-COMPARED_CASES = ("transactions", "bulk", "distant", "unpaged", "screen", "feed", "matched")
+COMPARED_CASES = ("transactions", "bulk", "distant", "unpaged", "screen", "waiting", "feed", "matched")
 
 
 class Measurement:

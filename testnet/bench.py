@@ -361,10 +361,10 @@ def bench(
     searches for allergies. The case distant reads a chart with round trips of 80 ms, unpaged asks for all of it at
     once, and screen opens its first screen on the staff pages. The baseline, plain, reads from SQLite alone.
 
-    Four cases run on the reference pilot. The case peak is the busiest hour of a large hospital, for --seconds. It
+    Five cases run on the reference pilot. The case peak is the busiest hour of a large hospital, for --seconds. It
     fails if a fact is lost, doubled, silently omitted, read without a trace, or read after a revocation. The case feed
-    sends HL7 v2 results without a pause, matched opens three charts at once whose patients two hospitals treat, and
-    growth compares a long chart with a short one.
+    sends HL7 v2 results without a pause, matched opens three charts at once whose patients two hospitals treat,
+    waiting times one such chart on the staff pages and by FHIR, and growth compares a long chart with a short one.
 
     The case transactions sends grants and access requests to the nodes. With --seconds, --warm-up, --rate or --signers
     and without --case, only this case runs.

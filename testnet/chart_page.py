@@ -1,12 +1,22 @@
-"""Sends the requests of the staff pages for a chart's first screen, in their order, without a browser.
+"""Sends the requests of the staff pages for a chart, in their order, without a browser.
 
-It follows ``recordsOf`` in ``node/web/pages/patient.js``, and ``Chart.open`` in ``node/web/pages/chart/chart.js``.
+It follows ``recordsOf`` in ``node/web/pages/patient.js``, and ``Chart.open`` in ``node/web/pages/chart/chart.js``. The
+physician opens the summary as soon as the page offers it. At a node without ``GET /v1/charts``, it sends what the pages
+of that release send, so that ``scripts/measure --beside`` compares what people wait for.
 """
 
 import json
+import time
 from base64 import b64decode
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from http import HTTPStatus
 from http.client import HTTPException
+from itertools import chain
+from threading import Semaphore
+from typing import NamedTuple, TypeVar
+from urllib.error import HTTPError
 from urllib.request import HTTPCookieProcessor, ProxyHandler, Request, build_opener
 
 from caretrace.client.errors import CareTraceError
@@ -15,8 +25,37 @@ from caretrace.keys.encryption import decrypt_stream
 from caretrace.protocol.access import DISCLOSED_MAX
 
 _PHYSICIAN = "ito"
-_GROUPS_AT_ONCE = 4
+_REQUESTS_AT_ONCE = 6
 _TIMEOUT_S = 120.0
+_URGENT = ("allergy", "medication", "condition", "genetics", "device", "document")
+
+T = TypeVar("T")
+
+
+class OpenedChart(NamedTuple):
+    """How many records were decrypted, and the seconds until the allergies and until all of them."""
+
+    records: int
+    allergies_s: float
+    seconds: float
+
+
+class _NoSuchRouteError(CareTraceError):
+    """The node has an older release."""
+
+
+class _Listing(NamedTuple):
+    charts: list[str]
+    records: list[Json]
+
+
+def _ids(records: list[Json]) -> list[str]:
+    return [each["record"] for each in records]
+
+
+def _at_once(calls: Sequence[Callable[[], T]]) -> list[T]:
+    with ThreadPoolExecutor(len(calls) or 1) as pool:
+        return [future.result() for future in [pool.submit(call) for call in calls]]
 
 
 class ChartPageClient:
@@ -26,6 +65,8 @@ class ChartPageClient:
         """Log in at the gateway with this address."""
         self._address = address
         self._person = ""
+        self._turns = Semaphore(_REQUESTS_AT_ONCE)
+        self._is_older = False
         self._opener = build_opener(ProxyHandler({}), HTTPCookieProcessor())
         provider, _ = self._send(f"{address}/login")
         self._send(f"{provider}&login_hint={_PHYSICIAN}")
@@ -35,25 +76,88 @@ class ChartPageClient:
 
     def load_first_screen(self, patient: str) -> int:
         """Choose a patient, and at once open the summary. Return how many records its safety sections have."""
-        overview = f"/v1/records?patient={patient}&overview="
+        return self.open_chart(patient, with_summary=False).records
+
+    def open_chart(self, patient: str, *, with_summary: bool = True) -> OpenedChart:
+        """Choose a patient, and read the first screen. Go on ``with_summary``, which has the results and notes."""
+        began = time.monotonic()
         with ThreadPoolExecutor() as pool:
             name = pool.submit(self._request, "/v1/patient-names/show", {"patients": [patient]})
             cases = pool.submit(self._request, f"/v1/cases?practitioner={self._did}")
-            self._request(f"{overview}counts")
+            first = self._list_first(patient)
             name.result()
             cases.result()
-            recalls = pool.submit(self._request, f"/v1/patient-recalls?patient={patient}")
-            count = sum(pool.map(self._read_overview, (f"{overview}allergy", f"{overview}early")))
-            recalls.result()
-        return count
+            recalls = [pool.submit(self._request, f"/v1/patient-recalls?patient={each}") for each in first.charts]
+            allergies = pool.submit(self._read_allergies, patient, first.records)
+            early = pool.submit(self._read_early, patient, first.records)
+            # Older pages list the summary only after they have read the first screen.
+            listed = [*allergies.result()[0], *early.result()] if self._is_older else first.records
+            rest = self._read_rest(patient, listed) if with_summary else []
+            read, allergies_at = allergies.result()
+            records = len(read) + len(early.result()) + len(rest)
+            ended = time.monotonic()
+            for recall in recalls:
+                recall.result()
+        return OpenedChart(records, allergies_at - began, ended - began)
 
-    def _read_overview(self, path: str) -> int:
-        listed = self._request(path)["records"]
-        with ThreadPoolExecutor(_GROUPS_AT_ONCE) as pool:
-            groups = (listed[at : at + DISCLOSED_MAX] for at in range(0, len(listed), DISCLOSED_MAX))
-            return sum(pool.map(self._read_records, groups))
+    def _list_first(self, patient: str) -> _Listing:
+        if not self._is_older:
+            try:
+                return self._list(patient, "first")
+            except _NoSuchRouteError:
+                self._is_older = True
+        return self._list(patient, "counts")
 
-    def _read_records(self, listed: list[Json]) -> int:
+    def _list(self, patient: str, overview: str) -> _Listing:
+        if self._is_older:
+            return self._list_one_by_one(patient, overview)
+        charts = self._request(f"/v1/charts?patient={patient}&overview={overview}")["charts"]
+        listed = [chart for chart in charts if chart["overview"]]
+        records = [record for chart in listed for record in chart["overview"]["records"]]
+        return _Listing([chart["patient"] for chart in listed], records)
+
+    def _list_one_by_one(self, patient: str, overview: str) -> _Listing:
+        named = self._request(f"/v1/records?patient={patient}&overview={overview}")
+        listing = _Listing([patient], named["records"])
+        if any(gap["cause"] == "linked" for gap in named.get("incomplete", ())):
+            for match in self._request(f"/v1/patient-files/matches?patient={patient}")["linked"]:
+                chart = match["patient"]
+                listing.charts.append(chart)
+                listing.records.extend(self._request(f"/v1/records?patient={chart}&overview={overview}")["records"])
+                self._request(f"/v1/patient-files/matches?patient={chart}")
+        return listing
+
+    def _read_allergies(self, patient: str, first: list[Json]) -> tuple[list[Json], float]:
+        """Return them, and when they were decrypted."""
+        listed = self._list(patient, "allergy").records if self._is_older else first
+        return self._read([each for each in listed if each["category"] == "allergy"]), time.monotonic()
+
+    def _read_early(self, patient: str, first: list[Json]) -> list[Json]:
+        listed = self._list(patient, "early").records if self._is_older else first
+        return self._read([each for each in listed if each["category"] != "allergy"])
+
+    def _read_rest(self, patient: str, first: list[Json]) -> list[Json]:
+        known = {*_ids(first)}
+        rest = [each for each in self._list(patient, "summary").records if each["record"] not in known]
+        if not self._is_older:
+            return self._read(rest)
+        urgent = self._read([each for each in rest if each["category"] in _URGENT])
+        return urgent + self._read([each for each in rest if each["category"] not in _URGENT])
+
+    def _read(self, listed: list[Json]) -> list[Json]:
+        """Return the records that were decrypted."""
+        # Older pages read one chart after the other. In the test network, each chart has one custodian.
+        by_custodian = dict[str, list[Json]]()
+        for record in listed:
+            by_custodian.setdefault(record["custodian"], []).append(record)
+        reads = [partial(self._read_groups, some) for some in by_custodian.values()]
+        return [*chain.from_iterable([read() for read in reads] if self._is_older else _at_once(reads))]
+
+    def _read_groups(self, listed: list[Json]) -> list[Json]:
+        groups = [listed[at : at + DISCLOSED_MAX] for at in range(0, len(listed), DISCLOSED_MAX)]
+        return [*chain.from_iterable(_at_once([partial(self._read_records, group) for group in groups]))]
+
+    def _read_records(self, listed: list[Json]) -> list[Json]:
         read = self._request("/readings", {"records": [each["record"] for each in listed], "is_search": True})["read"]
         for each in read:
             key = bytes.fromhex(each["key"])
@@ -61,7 +165,7 @@ class ChartPageClient:
             content = b"".join(decrypt_stream(key, [b64decode(each["content"])], commitment))
             if content.startswith(b"{"):  # Originals are HL7 v2 or XML.
                 json.loads(content)
-        return len(read)
+        return [each["permit"] for each in read]
 
     def _request(self, path: str, body: Json | None = None) -> Json:
         response: Json = json.loads(self._send(self._address + path, body)[1])
@@ -72,7 +176,9 @@ class ChartPageClient:
         headers = {"caretrace-person": self._person, "content-type": "application/json"}
         request = Request(url, json.dumps(body).encode() if body else None, headers)  # noqa: S310 - the test network's
         try:
-            with self._opener.open(request, timeout=_TIMEOUT_S) as response:
+            with self._turns, self._opener.open(request, timeout=_TIMEOUT_S) as response:
                 return response.url, response.read()
         except (OSError, HTTPException) as error:
-            raise CareTraceError("bench.failed", f"{url.partition('?')[0]} has failed: {error}") from None
+            is_unknown = isinstance(error, HTTPError) and error.code == HTTPStatus.NOT_FOUND
+            kind = _NoSuchRouteError if is_unknown else CareTraceError
+            raise kind("bench.failed", f"{url.partition('?')[0]} has failed: {error}") from None

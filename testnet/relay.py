@@ -134,10 +134,10 @@ def stop_relay(cluster: Cluster) -> None:
 
 
 @contextmanager
-def distant_hospitals(cluster: Cluster) -> Iterator[None]:
-    """Give all connections between the hospitals a round trip of ``ROUND_TRIP_MS``."""
+def distant_hospitals(cluster: Cluster, round_trip_ms: int = ROUND_TRIP_MS) -> Iterator[None]:
+    """Give all connections between the hospitals a longer round trip."""
     # The relay delays a packet at both of its ends.
-    delays = {each.name: LinkImpairment(ROUND_TRIP_MS // 4, 0, 0, 0) for each in cluster.places}
+    delays = {each.name: LinkImpairment(round_trip_ms // 4, 0, 0, 0) for each in cluster.places}
     set_network_faults(cluster, NetworkFaults(slow=delays))
     try:
         yield

@@ -211,4 +211,5 @@ PILOT_STEPS = (
     Step(running_pilot, ("feed", "matched"), is_repeated=True),
     *[Step(running_pilot, ("peak",))] * PEAK_RUNS,
 )
+CHART_STEPS = (Step(running_pilot, ("waiting",), is_repeated=True),)
 GROWTH_STEPS = (Step(running_pilot, ("growth",)),)

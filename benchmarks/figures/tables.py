@@ -9,6 +9,7 @@ from statistics import median
 from typing import NamedTuple
 
 from benchmarks.figures.steps import (
+    CHART_STEPS,
     GROWTH_STEPS,
     NETWORKS,
     PILOT_STEPS,
@@ -22,6 +23,7 @@ from benchmarks.figures.steps import (
 )
 from caretrace.protocol.versions import RELEASED
 from testnet.pilot_bench.peak import quantile
+from testnet.pilot_bench.waiting import WAYS
 
 END = "<!-- end of figures -->"
 P95_CHARTS_MIN = 100
@@ -65,6 +67,15 @@ def list_network_figures(network: Network) -> list[Figure]:
     ]
 
 
+def list_way_figures(way: str) -> list[Figure]:
+    return [
+        Figure(WAYS[way][0].upper() + WAYS[way][1:], "waiting", f"{way}_s", "s", is_in_readme=way == "page"),
+        Figure("Round trips in sequence", "waiting", f"{way}_trips", "round trips"),
+        Figure("Blocks", "waiting", f"{way}_blocks", "blocks"),
+        Figure("Processor time", "waiting", f"{way}_cpu_ms", "ms"),
+    ]
+
+
 CHART_P95 = Figure("A distant chart in the peak hour, p95", "peak", "chart_p95_s", "s", is_in_readme=True)
 TRANSACTIONS = Table(
     "transactions", TRANSACTION_STEPS, [figure for network in NETWORKS for figure in list_network_figures(network)]
@@ -83,6 +94,14 @@ RECORDS = Table(
         Figure("Reading one record", "read", "p50_ms", "ms"),
         Figure("Records ingested in bulk", "bulk", "per_second", "a second"),
         Figure("Processor time for each of them", "bulk", "cpu_ms", "ms"),
+    ),
+)
+CHART = Table(
+    "chart",
+    CHART_STEPS,
+    (
+        Figure("From choosing a patient to her allergies", "waiting", "allergies_s", "s", is_in_readme=True),
+        *(figure for way in WAYS for figure in list_way_figures(way)),
     ),
 )
 PILOT = Table(
@@ -110,7 +129,7 @@ GROWTH = Table(
         Figure("Its first screen after the custodian's restart", "growth", "screen_after_restart_s", "s"),
     ),
 )
-TABLES = (TRANSACTIONS, RECORDS, PILOT, GROWTH)
+TABLES = (TRANSACTIONS, RECORDS, CHART, PILOT, GROWTH)
 
 
 def pool_chart_times(program: Program) -> list[float]:

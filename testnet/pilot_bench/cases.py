@@ -20,10 +20,11 @@ from testnet.pilot.feeds import MllpSender
 from testnet.pilot.network import await_backlogs
 from testnet.pilot_bench.matched import MatchedCharts
 from testnet.pilot_bench.peak import PeakLoad, RunCommand
+from testnet.pilot_bench.waiting import WAYS, WaitForChart
 from testnet.pilot_bench.ward import RESULTS, Inpatient, Ward, facts_of
 from testnet.relay import distant_hospitals
 
-PILOT_CASES = ("peak", "feed", "matched", "growth")
+PILOT_CASES = ("peak", "feed", "matched", "waiting", "growth")
 """``peak`` and ``growth`` need a new network, because they measure its memory."""
 
 _FED_PATIENTS = 12
@@ -34,6 +35,7 @@ _REPEATS = 5
 _IDLE_REPEATS = 3
 _USUAL_BACKLOG_S = 1.0
 _RESOLUTION_MS = 1.0
+_COST = "{WAY_s} s; {WAY_trips} round trips; {WAY_blocks} blocks; {WAY_cpu_ms} ms of processor time"
 
 Metrics = dict[str, Any]
 
@@ -54,6 +56,8 @@ def run_pilot_case(case: str, ward: Ward, options: PilotOptions, run_command: Ru
         return PeakLoad(ward, options.seconds, options.victim, run_command).run()
     if case == "matched":
         return MatchedCharts(ward).measure()
+    if case == "waiting":
+        return WaitForChart(ward).measure()
     with closing(MllpSender(ward.north.mllp)) as sender:
         feed = _SerialFeed(ward, sender)
         if case == "feed":
@@ -198,6 +202,8 @@ def format_pilot_rows(metrics: dict[str, Metrics]) -> list[tuple[str, str]]:
         ("feed", "a serial feed of ORUs", "{ack_ms} ms for an ACK; {per_second} converted a second"),
         ("feed", "results become final", "{final_ratio} times the {new_cpu_ms} ms of processor time for new ones"),
         ("matched", "three matched charts at once", "{seconds} s; {cpu_ms} ms of processor time"),
+        ("waiting", "from choosing a patient to her allergies", "{allergies_s} s"),
+        *(("waiting", title, _COST.replace("WAY", way)) for way, title in WAYS.items()),
         ("growth", "an ORU, long chart", "{oru_ratio}" + in_the_long_chart),
         ("growth", "first screen, long chart", "{screen_ratio}" + in_the_long_chart),
         ("growth", "the same after a restart", "{screen_after_restart_s} s"),
