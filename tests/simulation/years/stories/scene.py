@@ -246,7 +246,8 @@ class Scene:
             fact = self.world.fact_with(served.marker)
             if served.is_current and served.record and fact.now.owner is answer.about:
                 fact.record = served.record
-                fact.is_lost = False
+                # An earlier value from the backup does not bring a lost correction back.
+                fact.is_lost &= served.marker != fact.now.marker
                 fact.awaits_review = False
 
 
