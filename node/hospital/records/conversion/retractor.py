@@ -10,6 +10,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.records.conversion.converter import RecordConverter
 from node.hospital.records.conversion.order_status import digest_order_numbers
 from node.hospital.records.conversion.plan import UNREADABLE, digest_sender, fact_id_scope
+from node.hospital.records.conversion.planning.workspace import find_histories
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.request import IMPORT, IngestComponents
 from node.hospital.records.store.derivation_rules import resolve_fact_statements
@@ -81,9 +82,8 @@ class FactRetractor:
         """Yield the versions of the originals that state a result of one of a message's cancelled orders."""
         for order in (each for each in withheld.lab_orders if each.cancellation):
             records = IngestRecordLookup(self._components.fact_store, chart)
-            for record in records.numbered("Observation", order.key[0]):
-                name = self._table.name_of(records.ids(record)[-1])
-                yield from filter(None, [self._original_of(name)])
+            results = find_histories(self._table, records, records.numbered("Observation", order.key[0]))
+            yield from filter(None, (self._original_of(each.name) for each in results))
 
     def _original_of(self, fact: str) -> bytes | None:
         """Return the version that states a fact's newest content, unless it is erased."""

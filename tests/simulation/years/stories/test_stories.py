@@ -14,6 +14,7 @@ from random import Random
 
 import pytest
 
+from node.formats.conversion.retractions import OUTDATED_NOTE
 from tests.simulation.years.stories.laws import Answer, Breach, Gap, Judge, Look, Served
 from tests.simulation.years.stories.model import Asker, Exclusion, Key, World
 from tests.simulation.years.stories.planted import planted
@@ -114,6 +115,30 @@ def test_a_cancelled_result_and_the_result_of_a_cancelled_stay_are_still_served(
     report = short_story(events, seed=WITH_A_FEED)
 
     assert (len(report.steps), report.refusals, report.breaches) == (len(events.split()), {}, {}), str(report)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("change", ["cancel_result", "correct_result"])
+def test_a_lost_change_that_is_sent_again_during_an_objection_leaves_its_result_outdated(
+    monkeypatch: pytest.MonkeyPatch, change: str
+) -> None:
+    results = []
+
+    async def export(s: Scene) -> None:
+        """{s.person} exports her records"""
+        folder = s.town.new_path()
+        line = f"record export --patient {s.key.did} --purpose PATRQT --as {s.key.signer} --out {folder}"
+        await s.town.run(line, s.at, s.key.signer)
+        resources = (json.loads(each.read_text()) for each in folder.glob("r-*.json"))
+        results.extend(each for each in resources if s.result.versions[0].marker in str(each.get("valueQuantity")))
+
+    monkeypatch.setitem(EVENTS, "export", Event(export, bool, 0))
+    events = f"admit send_result back_up {change} object_to_file restore get_key export"
+
+    report = short_story(events, seed=WITH_A_FEED)
+
+    assert (len(report.steps), report.refusals, report.breaches) == (len(events.split()), {}, {}), str(report)
+    assert [(each["status"], each.get("note")) for each in results] == [("unknown", [{"text": OUTDATED_NOTE}])]
 
 
 def answers(report: Report, command: str) -> list[dict]:

@@ -49,6 +49,14 @@ def add_statement(history: ClinicalFactHistory, statement: SourceFactStatement) 
         statements.insert(max(places, default=len(statements)) + 1, statement)
 
 
+def find_histories(
+    table: DerivationTable, chart: IngestRecordLookup, records: Iterable[str]
+) -> Iterable[ClinicalFactHistory]:
+    """Return the stored histories of those records that are derived, also if a restore has lost a newest version."""
+    digests = (each.versions[0].address.name for each in map(chart.document, records) if each)
+    return filter(None, (read_row_unless_damaged(table.find_history_by_digest, each) for each in digests))
+
+
 def is_fhir_allergy(components: IngestComponents, version: bytes) -> bool:
     """Tell whether a record is an allergy that was not converted from another. This blocks."""
     state = components.ledger.state
@@ -154,8 +162,7 @@ class PlanningWorkspace:
 
     def histories_of(self, records: Iterable[str]) -> Iterable[ClinicalFactHistory]:
         """Return the stored histories of those records that are derived."""
-        digests = (each.versions[0].address.name for each in map(self.chart.document, records) if each)
-        return filter(None, (read_row_unless_damaged(self.table.find_history_by_digest, each) for each in digests))
+        return find_histories(self.table, self.chart, records)
 
     def row_of(self, version: bytes) -> SourceConversionState:
         """Return an original's row, which is stored with the plan."""
