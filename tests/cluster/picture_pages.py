@@ -72,6 +72,12 @@ def as_patient(browser: Browser, door: str) -> None:
     browser.press("#to-private")
     browser.see("main", "Mental health")
     take(browser, "private", *PHONE)
+    browser.press("nav a", "Records")
+    browser.see("#chart[aria-busy=false] [data-group=new]")
+    take(browser, "records", *PHONE)
+    browser.press("a[data-section=medicines]")
+    browser.see("section[data-section=medicines] .entry")
+    take(browser, "medicines", *PHONE)
 
 
 def as_physician(browser: Browser, door: str) -> None:

@@ -532,6 +532,7 @@ export default {
   'matches.paperwork': { one: '{count} Eintrag (Score, Fragebogen oder Abrechnung) wurde nicht durchsucht.', other: '{count} Scores, Fragebögen oder Abrechnungen wurden nicht durchsucht.' },
   'matches.all': 'Alle Einträge öffnen und durchsuchen',
   'matches.older': 'Auch ältere Einträge durchsuchen',
+  'plain.notSummarised': 'Briefe und Scans können mehr enthalten als Ihre anderen Listen.',
   'plain.danger': 'Wichtig',
   'plain.askToday': 'Fragen Sie heute in Ihrer Arztpraxis oder Apotheke, ob Sie diese weiter nehmen sollen',
   'plain.section.alerts': 'Wichtig zu wissen',

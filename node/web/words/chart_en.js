@@ -532,6 +532,7 @@ export default {
   'matches.paperwork': { one: '{count} score, questionnaire or bill was not searched.', other: '{count} scores, questionnaires or bills were not searched.' },
   'matches.all': 'Open and search all records',
   'matches.older': 'Search older records too',
+  'plain.notSummarised': 'Letters and scans may say more than your other lists.',
   'plain.danger': 'Important',
   'plain.askToday': 'Ask your doctor or pharmacist today whether you should still take these',
   'plain.section.alerts': 'Important to know',

@@ -143,7 +143,9 @@ const hasScanned = (contents, id) => id === 'devices' && !contents.isPlain;
  * @param {Section} section
  */
 export function remarksOf(contents, { id }) {
-  if (id === 'notes' && contents.summary.documents.length) return [html`<p class="note" id="not-summarised">${words('chart.notSummarised')}</p>`];
+  if (id === 'notes' && contents.summary.documents.length) {
+    return [html`<p class="note" id="not-summarised">${words(contents.isPlain ? 'plain.notSummarised' : 'chart.notSummarised')}</p>`];
+  }
   if (hasScanned(contents, id)) return [scannedImplants(contents.file.here.names, contents.recalls)];
   if (id !== 'medicines') return [];
   const { unanswered } = contents.recalls;
