@@ -5,7 +5,7 @@
 import { words } from '../words/words.js';
 import { consentDone, otherChartsNote } from './own_charts.js';
 import { whose } from './provisions.js';
-import { USUAL } from './scope.js';
+import { AS_WANTED, USUAL } from './scope.js';
 import { share } from './sharing/actions.js';
 import { endQuestion, kindsQuestion } from './sharing/choices.js';
 import { CHANGE } from './sharing/consents.js';
@@ -20,7 +20,9 @@ import { doing, h, present, say } from './view.js';
 /** @param {any} here */
 export async function show(here) {
   const whoScreen = whoScreenOf(here.argument);
-  return whoScreen ? whoScreen(here) : grantForm(here, here.argument.replace(CHANGE, ''), here.argument.startsWith(CHANGE));
+  if (whoScreen) return whoScreen(here);
+  const prefix = [CHANGE, AS_WANTED].find((each) => here.argument.startsWith(each)) ?? '';
+  return grantForm(here, here.argument.slice(prefix.length), prefix);
 }
 
 /**
@@ -49,20 +51,20 @@ function aboutLine({ names }, recipient) {
  * The second and the third step.
  * @param {any} here
  * @param {string} recipient
- * @param {boolean} isChange
+ * @param {string} prefix says from where she has come
  */
-async function grantForm(here, recipient, isChange) {
+async function grantForm(here, recipient, prefix) {
   const { me, names, patient } = here;
   const [{ list, people, wantedBy }, otherCharts] = await Promise.all([knownPeople(here, recipient), otherChartsNote(here)]);
   const who = nameOf(here, recipient);
   const kind = kindOf(recipient);
-  const firstHead = stepHead(2, backLink(isChange ? addressOf(recipient) : '#let-in'));
+  const firstHead = stepHead(2, backLink(prefix === CHANGE ? addressOf(recipient) : '#let-in'));
   if (names.hasLeft(recipient)) {
     const hospital = names.hospital(names.memberOf(recipient));
     return [firstHead, h('h1', {}, who), h('p', { class: 'card apart' }, words('dormant.revoked', { hospital }))];
   }
   const current = withoutCovered(replacedFor(list, recipient)).map(({ provision }) => provision);
-  const what = kindsQuestion(initialKinds(current, isChange ? [] : wantedBy(recipient)));
+  const what = kindsQuestion(initialKinds(current, prefix === AS_WANTED ? wantedBy(recipient) : []));
   const howLong = endQuestion(current.length === 1 ? current[0].period : undefined);
   const leftOut = kind === 'person' ? null : leaveOutQuestion(here, [...people.keys()]);
 

@@ -28,3 +28,6 @@ export function formatScope(categories) {
   const omitted = omittedKinds(categories);
   return omitted?.length ? words('named.usual', { what: namedKinds(omitted) }) : namedKinds(categories);
 }
+
+/** Begins the argument of Share if she answers somebody's attempt: the form then has the kinds that they wanted. */
+export const AS_WANTED = 'wanted:';

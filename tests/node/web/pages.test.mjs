@@ -499,6 +499,13 @@ test('a patient who lets somebody in sees who only wanted to read', async () => 
   assert.match(await row('not-served'), /wanted to read$/);
 });
 
+test('Share begins with the usual kinds, unless she answers an attempt to read', async () => {
+  const answers = { ...own, '/v1/status': status, '/v1/accesses': { accesses: [LINE] }, '/v1/care-teams': { care_teams: [] } };
+  const ticked = async (argument) => (await page('let_in', answers, { argument })).all('[name=kinds]').filter(({ checked }) => checked).map(({ value }) => value);
+
+  assert.deepEqual([await ticked(BEN), await ticked(`wanted:${BEN}`)], [[], ['laboratory']]);
+});
+
 // The page is of another hospital than the patient's.
 test('no file is saved if no record could be opened', async () => {
   const record = { record: 'r-1', newest: 'r-1', category: 'laboratory', custodian: 'north', servable: true };

@@ -4,6 +4,7 @@ import { hasWords, locale, number, time, words, wordsWith } from '../../words/wo
 import { deedOf, inWords } from '../looks.js';
 import { endOf, initials, isStanding, kindsAmong, together } from '../names.js';
 import { iconBadge, personBadge } from '../rows.js';
+import { AS_WANTED } from '../scope.js';
 import { html, omitted } from '../template.js';
 import { doing, h, rows } from '../view.js';
 import { unfolding, unfoldingRow } from './folds.js';
@@ -101,7 +102,7 @@ function standingOf(here, visit) {
     wasRefused && !isExcluded && names.restricting(actor, consents).length > 0 && words('seen.staysPrivate'),
   ];
   const action = wasRefused
-    ? !isLetIn && !isExcluded && offers('let-in') && html`<a class="button allow" href="#let-in/${encodeURIComponent(actor)}">${words('seen.allow')}</a>`
+    ? !isLetIn && !isExcluded && offers('let-in') && html`<a class="button allow" href="#let-in/${encodeURIComponent(AS_WANTED + actor)}">${words('seen.allow')}</a>`
     : (isLetIn || isHelper || mayObject) && html`<a class="button stop" href=${stopAt}>${words('seen.stop')}</a>`;
   const page = { copied: 'copies', exported: 'research', turnedAway: 'allowed' }[came];
   const onward = offers(page) && page && html`<a class="button" href="#${page}">${words(`page.${page}`)}</a>`;
