@@ -226,11 +226,14 @@ class RecallReportWorker(Worker[bytes | Event]):
             held, dispensed = (unit_count(self._stock.recalled(each, runs)) for runs in found)
             if held or dispensed:
                 shares.append(RecalledUnitCounts(each, held, dispensed))
-        if len(shares) > REPORT_SERIES_MAX:
+        if recall is not None and (omitted := shares[REPORT_SERIES_MAX:]):
             log.error(
-                "the report on a recalled lot has only %d of its %d series: tell the maker and the regulators the rest",
-                REPORT_SERIES_MAX,
-                len(shares),
+                "the report on the recalled lot %s of %s has too many series, and omits %d held and %d dispensed "
+                "packs: tell the regulators",
+                recall.lot,
+                recall.gtin,
+                sum(share.held for share in omitted),
+                sum(share.dispensed for share in omitted),
             )
         return tuple(shares[:REPORT_SERIES_MAX])
 

@@ -7,6 +7,7 @@ import trio
 from caretrace.keys.did import encode_did
 from caretrace.protocol.product import lot_id
 from caretrace.protocol.product_state import SERIES, verify_product_proof
+from node.hospital.supply_chain import recalls
 from node.hospital.supply_chain.operations import ShippingAgreement
 from node.hospital.supply_chain.serials import LIST_SERVICE
 from node.hospital.supply_chain.stock import Pack, SupplyChainError
@@ -384,6 +385,25 @@ def test_a_member_that_gets_single_recalled_packs_later_reports_them(traders: Tr
 
     assert [as_json(west.inventory.of_lot(lot))["here"][name] for name in ("held", "recalled")] == [4, [SERIALS[3]]]
     assert [(each["packs"], each["recalled_packs"]) for each in as_json(west.inventory.held())["lots"]] == [(4, 1)]
+
+
+def test_a_report_with_too_many_series_names_the_lot_and_the_omitted_packs_in_the_log(
+    traders: Traders, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(recalls, "REPORT_SERIES_MAX", 1)
+    north = traders.houses["north"]
+    lot = lot_id(GTIN, LOT)
+
+    async def story() -> None:
+        await traders.commission(SERIALS[:20])
+        await traders.commission(SERIALS[20:])
+        await north.dispensing.recall(GTIN, LOT, [], 1)
+        await until(lambda: as_json(north.inventory.of_lot(lot))["holders"])
+
+    traders.run(story)
+
+    assert as_json(north.inventory.of_lot(lot))["holders"] == [{"member": "north", "held": 20, "dispensed": 0}]
+    assert f"lot {LOT} of {GTIN} has too many series, and omits 20 held and 0 dispensed packs" in caplog.text
 
 
 def test_a_delivery_waits_until_its_receiver_is_there(traders: Traders) -> None:
