@@ -16,7 +16,7 @@ from caretrace.protocol.study import EnrolPortion
 from consensus.engine import ReportEquivocation
 from consensus.pbft.state import MESSAGE
 from consensus.votes import Vote
-from node.ledger.contracts.entries import MEMBER_NAMES, MEMBERS, STUDIES, load_validators
+from node.ledger.contracts.entries import MEMBER_NAMES, MEMBERS, STUDIES
 from node.ledger.contracts.members import EVIDENCE, HEIGHTS_BACK_MAX, has_validator_offer
 from node.ledger.contracts.signers import load_officers
 from node.ledger.contracts.study import ENROLLING, PORTIONS_PER_BLOCK_MAX, EnrolmentCursor
@@ -239,8 +239,13 @@ class EquivocationReporter:
         second = MESSAGE.decode(accusation.second)
         assert isinstance(first, Vote), "an accusation consists of two votes"
         assert isinstance(second, Vote), "an accusation consists of two votes"
-        validators = load_validators(self._chain.ledger.state)
-        key = next(each.node_key for each in validators.validators if each.name == accusation.member)
+        # The engine's set. After a reopening, the state has the previous one until the first block is committed.
+        validators = self._chain.ledger.epochs.newest
+        position = validators.position(accusation.member)
+        if position is None:
+            log.warning("%s is no longer a validator, so its conflicting votes are not reported", accusation.member)
+            return
+        key = validators.validators[position].node_key
         evidence = Evidence(key, first.epoch, first.view, first.height, _signed(first), _signed(second))
         try:
             verify_evidence(evidence, self._chain.genesis.chain_id)

@@ -122,6 +122,18 @@ async def test_what_proves_nothing_under_the_members_key_of_now_is_not_reported(
     assert node.accusations._pending == {}
 
 
+async def test_an_accusation_of_a_member_without_a_seat_is_logged_and_does_not_end_the_node(
+    genesis: Genesis, make: Make, caplog: pytest.LogCaptureFixture
+) -> None:
+    node = make("east")
+    good = accusation(genesis)
+
+    node.accusations.accuse(ReportEquivocation("harbour", good.first, good.second))
+
+    assert "harbour is no longer a validator" in caplog.text
+    assert node.accusations._pending == {}
+
+
 async def test_what_is_pending_is_bounded(genesis: Genesis, make: Make) -> None:
     node = make("east")
 
