@@ -16,7 +16,7 @@ await loadWordsOf('chart');
 const [EARLY, LATE] = ['2026-03-01T08:00:00.000Z', '2026-03-01T09:30:00.000Z'];
 const PIA = 'did:key:pia';
 const me = { kind: 'staff', member: 'north' };
-const here = { me, patient: PIA, hospitals: { member: 'north' }, opened: new Map(), names: Object.assign(new Names(me, []), { lookPatients: () => [] }) };
+const here = { me, patient: PIA, argument: '', offers: () => false, hospitals: { member: 'north' }, opened: new Map(), names: Object.assign(new Names(me, []), { lookPatients: () => [] }) };
 const gap = (cause, types = [], more = {}) => ({ member: 'north', cause, types, ...more });
 const EMPTY = { kinds: [], custodians: [], records: [] };
 const answer = (overview) => { globalThis.fetch = async () => new Response(JSON.stringify(overview)); };

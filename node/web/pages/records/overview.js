@@ -117,6 +117,12 @@ function sectionRows(contents, view, id) {
   return [{ tone, item }];
 }
 
+/**
+ * Says that there are no records, but only if none is missing.
+ * @param {Contents} contents
+ */
+export const noRecords = ({ file: { overview, kinds } }) => !kinds.length && !overview.incomplete && nothing(words('records.none'));
+
 /** @param {Contents} contents */
 function otherRows({ file: { here, overview, kinds } }) {
   const wrong = doing(async () => {
@@ -138,8 +144,7 @@ function otherRows({ file: { here, overview, kinds } }) {
  * @returns {import('./pages.js').Page}
  */
 export function overviewPage(contents, view) {
-  const { here: { me, names }, patient, overview, kinds } = contents.file;
-  const isEmpty = !kinds.length && !overview.incomplete;
+  const { here: { me, names }, patient, kinds } = contents.file;
   const sections = PLAIN_ORDER.flatMap((id) => sectionRows(contents, view, id)).sort((a, b) => TONES.indexOf(a.tone) - TONES.indexOf(b.tone));
   const heading = patient === me.did ? words('own.yours') : words('own.theirs', { who: names.patientName(patient) ?? names.represented(patient) });
   const { hospitals } = contents;
@@ -149,7 +154,7 @@ export function overviewPage(contents, view) {
       <a class="link no-print" id="download" href="#take">${words('records.download')}</a>
       ${kinds.length ? html`<a class="button" id="find" href="#records/find">${icon('search')}${words('own.find')}</a>` : omitted}`,
     body: html`
-      ${isEmpty ? nothing(words('records.none')) : newsCard(contents, view.newest)}
+      ${noRecords(contents) || newsCard(contents, view.newest)}
       ${card(sections.map(({ item }) => item), { heading, group: 'sections' })}
       ${hospitals.length ? html`<a class="hint-line" id="sources" href="#records/sources">${icon('info')}${words('own.from', { hospitals: listed(hospitals) })}</a>` : omitted}
       ${card(otherRows(contents))}`,

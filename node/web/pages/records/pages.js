@@ -5,7 +5,7 @@ import { matches } from '../chart/matches.js';
 import { PLAIN_ORDER } from '../chart/plain.js';
 import { timeline } from '../chart/timeline.js';
 import { html, omitted } from '../template.js';
-import { overviewPage } from './overview.js';
+import { noRecords, overviewPage } from './overview.js';
 import { RESULT, resultPage } from './result.js';
 import { sectionPage } from './section.js';
 
@@ -42,7 +42,7 @@ export function pageOf(contents, view, { lists }) {
   if (PLAIN_ORDER.includes(address)) return sectionPage(contents, view);
   if (address.startsWith(RESULT)) return resultPage(contents, address);
   switch (address) {
-    case '': return { title: words('chart.view.records'), body: html`<div class="kinds">${lists}</div>` };
+    case '': return { title: words('chart.view.records'), body: noRecords(contents) || html`<div class="kinds">${lists}</div>` };
     case 'timeline': return { title: words('chart.view.timeline'), body: timeline(contents, years, (chosen) => update({ years: chosen })) };
     case 'sources': return { title: words('chart.sources'), body: sourcesOf(contents) };
     case 'find': return { title: words('own.find'), body: search(contents, view) };
