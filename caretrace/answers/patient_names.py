@@ -112,6 +112,13 @@ class PatientMatch(Struct, kw_only=True):
     """
 
 
+class PatientList(Struct, kw_only=True):
+    """A page of a hospital's own patients. ``next`` is ``after`` of the next page."""
+
+    patients: list[PatientMatch]
+    next: Did | None
+
+
 class PatientDeath(Struct, kw_only=True):
     """The hospital ``member`` has recorded that a patient has died. ``day`` may be only a year or a month."""
 

@@ -115,6 +115,15 @@ class NameSearch(Struct, forbid_unknown_fields=True):
     for_consent: bool = False
 
 
+class PatientListing(Struct, forbid_unknown_fields=True, kw_only=True):
+    """Asks for a page of the hospital's patients, after the DID ``after``; or for those with a whole ``name``."""
+
+    name: NameText = ""
+    after: ShortText = ""
+    limit: Annotated[int, Meta(ge=1, le=PATIENTS_MAX)] = PATIENTS_MAX
+    by: ShortText = ""
+
+
 class PatientsToName(Struct, forbid_unknown_fields=True):
     """The DIDs of the patients whose names somebody wants. ``details`` adds sex, MRN and death."""
 
@@ -144,6 +153,7 @@ OTHER_FILES = Operation("GET /v1/patient-files/other-files", OfPatient, answers.
 SEPARATE_FILES = Operation("POST /v1/patient-files/separations", Separation, answers.OtherFileList)
 NAME_PATIENT = Operation("POST /v1/patient-names", TypedName, answers.PatientMatch)
 FIND_PATIENTS = Operation("POST /v1/patient-names/find", NameSearch, answers.PatientMatches)
+LIST_PATIENTS = Operation("POST /v1/patient-names/list", PatientListing, answers.PatientList)
 SHOW_NAMES = Operation("POST /v1/patient-names/show", PatientsToName, answers.PatientMatches)
 SEARCHES = Operation("GET /v1/patient-names/searches", SearchesQuestion, answers.PatientSearchNotes)
 REGISTER_FILE = Endpoint("POST /v1/patient-files")

@@ -40,6 +40,7 @@ PATIENTS = Operation("GET /v1/practitioners/{did}/patients", OfPerson, answers.P
 REPRESENTED = Operation(
     "GET /v1/people/{did}/represented", OfPerson, answers.RepresentedPage, Pages("patients", "after")
 )
+FIND_PHYSICIANS = Endpoint("POST /v1/practitioners/find")
 STAFF = Operation("GET /v1/staff", OfMember, answers.StaffNames)
 CHANGE_STAFF = Operation("POST /v1/staff", StaffChange, answers.StaffNames)
 LINKS = Operation("GET /v1/links", OfPatient, answers.PatientLinks)

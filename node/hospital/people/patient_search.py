@@ -20,8 +20,9 @@ as an inexact match. The search before a consent request does not.
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from datetime import UTC, date, datetime
+from itertools import islice
 from typing import Protocol
 
 import msgspec
@@ -30,6 +31,7 @@ from msgspec.structs import replace
 from caretrace.keys.did import encode_did
 from node.formats.fhir.patient_matching import (
     name_edit_distance,
+    name_tokens,
     parse_birth_dates,
     sanitise_text,
 )
@@ -54,11 +56,13 @@ from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import (
     MEMBER_NAMES,
     MEMBERS,
+    is_member_or_successor,
 )
 from node.ledger.contracts.people import has_enrolled_practitioners
 from node.ledger.contracts.signers import DELEGATES, is_unclaimed_patient, may_act_for_patient
 from node.ledger.contracts.treatment import TREATING
 from node.ledger.views.activations import is_activated_by
+from node.ledger.views.people import all_patients
 
 log = logging.getLogger("caretrace.custody")
 
@@ -134,6 +138,41 @@ class PatientSearch:
         if not query.number:
             found = await in_thread(lambda: [*map(self._with_shown_mrn, found)], reads_only=True)
         return found, silent
+
+    async def list_charts(self, who: str, after: bytes, limit: int) -> list[MatchedPatient]:
+        """Return the charts that this hospital has registered or has an MRN for, in the order of their DIDs.
+
+        Raises:
+            SearchLogError: the list cannot be logged.
+        """
+        return await self._logged(who, await in_thread(lambda: list(islice(self._own_charts(after), limit))))
+
+    async def list_namesakes(self, who: str, name: str) -> list[MatchedPatient]:
+        """Return the patients who have all words of a name, apart from accents, initials and titles, chart or not.
+
+        Raises:
+            SearchLogError: the search cannot be logged.
+        """
+        tokens = name_tokens(name)
+
+        def find() -> list[MatchedPatient]:
+            known = (each for token in tokens for each in self.names.by_family_word(token))
+            named = (each for each in known if set(tokens) <= set(name_tokens(each.person.name)))
+            return distinct_matches(MatchedPatient.of(self._context.member, each) for each in named)
+
+        return await self._logged(who, await in_thread(find, reads_only=True), name=name)
+
+    def _own_charts(self, after: bytes) -> Iterator[MatchedPatient]:
+        member = self._context.member
+        for did, patient in all_patients(self._context.ledger, after):
+            if known := self.names.by_did(did):
+                yield MatchedPatient.of(member, known)
+            elif is_member_or_successor(member, patient.member, self._context.state):
+                yield MatchedPatient(did=did, member=member, name="", birth_date="")
+
+    async def _logged(self, who: str, found: list[MatchedPatient], **asked: str) -> list[MatchedPatient]:
+        await self._note(who, self._context.member, found, **asked)
+        return await in_thread(lambda: [*map(self._with_shown_mrn, found)], reads_only=True)
 
     def _with_shown_mrn(self, match: MatchedPatient) -> MatchedPatient:
         known = self.names.by_mrn(match.number) if match.number else None

@@ -125,9 +125,9 @@ class LedgerIndex:
 
     # --- Lists --------------------------------------------------------------------------------------------------------
 
-    def list_patients(self) -> Iterator[bytes]:
+    def list_patients(self, after: bytes | None = None) -> Iterator[bytes]:
         """Yield the DIDs of all patients, in order."""
-        return self._list_keys(_PATIENTS)
+        return self._list_keys(_PATIENTS, after)
 
     def list_records(self, member: str, after: bytes | None = None) -> Iterator[bytes]:
         """Yield the records that a member or one of its predecessors has ever held, in order."""

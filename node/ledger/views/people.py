@@ -478,9 +478,9 @@ def registration_time_ms(ledger: Ledger, patient: bytes) -> int | None:
     return None
 
 
-def all_patients(ledger: Ledger) -> Iterator[tuple[bytes, Patient]]:
-    """Yield the DID and the entry of every patient of the network. This blocks on the disk."""
-    for did in LedgerIndex(ledger).list_patients():
+def all_patients(ledger: Ledger, after: bytes | None = None) -> Iterator[tuple[bytes, Patient]]:
+    """Yield the DID and the entry of every patient of the network, in order. This blocks on the disk."""
+    for did in LedgerIndex(ledger).list_patients(after):
         patient = PEOPLE.get(ledger.state, did)
         assert isinstance(patient, Patient), "a patient stays registered"
         yield did, patient

@@ -51,6 +51,7 @@ from caretrace.answers.patient_names import (
     PatientContact,
     PatientDeath,
     PatientIdentifiers,
+    PatientList,
     PatientMatch,
     PatientMatches,
     PatientSearchNote,
@@ -653,6 +654,29 @@ class PatientNameRoutes:
             for patient, mrns in zip(shown, merges, strict=True):
                 patient.merged_with = mrns or UNSET
         return PatientMatches(patients=shown, unanswered=silent)
+
+    @route(operations.LIST_PATIENTS.name, reveals=DisclosureLevel.IDENTITY, body=JSON.of(operations.PatientListing))
+    async def list_own_patients(self, request: Request) -> PatientList:
+        """List the charts that this hospital has registered or has an MRN for, a page at a time.
+
+        With ``name``, list instead all who have its words, also those without a chart. The search log gets the
+        request, and each patient's access history shows it.
+        """
+        asked = await read_body(request, operations.PatientListing)
+        who = build_change_attribution(self._services, request, asked.by or "operator", "").by
+        after = parse_did_param(asked.after, "after") if asked.after else b""
+        if asked.name:
+            found = await self._search.list_namesakes(who, sanitise_text(asked.name))
+        else:
+            found = await self._search.list_charts(who, after, asked.limit)
+        shown = await in_thread(lambda: [*map(self._show_in_list, found)], reads_only=True)
+        is_full_page = not asked.name and len(shown) == asked.limit
+        return PatientList(patients=shown, next=shown[-1].patient if is_full_page else None)
+
+    def _show_in_list(self, match: MatchedPatient) -> PatientMatch:
+        """Show a patient without the address, and tell whether the chart is on hold. This blocks."""
+        is_held = match.did is not None and self._services.ehr.index.store.is_held(match.did)
+        return replace(_show_match(match), address=None, held=is_held or UNSET)
 
     def _merges_among(self, found: Sequence[MatchedPatient]) -> list[list[str]]:
         """Return for each match the MRNs of the others that this hospital has merged with it. This blocks."""

@@ -200,7 +200,7 @@ class PeopleRoutes:
         )
 
     @route(
-        "POST /v1/practitioners/find",
+        operations.FIND_PHYSICIANS.name,
         reveals=DisclosureLevel.STAFF,
         people=authorization.allow_anyone_filtered,
         body=JSON.of(PhysicianSearch),

@@ -129,7 +129,7 @@ NEVER_REFUSED = frozenset(
     }
 )
 
-READS_BY_POST = frozenset({"POST /fhir/Consent/_search", "POST /v1/messages/list"})
+READS_BY_POST = frozenset({"POST /fhir/Consent/_search", "POST /v1/messages/list", "POST /v1/patient-names/list"})
 """The searches for a name and the check of a read are not among them, because an emergency needs them."""
 
 

@@ -211,6 +211,7 @@ class Clinic:
             "POST /emergencies": {"patient": DID, "reason": "OVRER", "words": "found unconscious"},
             "POST /v1/patient-names": {"number": NUMBER},
             "POST /v1/patient-names/find": {"number": NUMBER},
+            "POST /v1/patient-names/list": {},
             "POST /v1/patient-names/show": {"patients": [DID]},
             "POST /v1/patient-numbers/check": {"people": [{"resourceType": "Patient", "address": [{"text": "Far"}]}]},
             "POST /v1/studies/{study}/export": {"member": "north", "step": "part", "nonce": "0" * 32},
