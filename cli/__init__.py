@@ -8,12 +8,11 @@ A command gets its session from ``options``, calls the library (``caretrace.clie
 ``command.CommandResult``. ``writing`` builds that result for a transaction. ``lookup`` asks the node for names.
 
 * What users type: ``provisions``, ``times`` (with ``time_parsing``), ``passphrases``, ``prompts``, ``import_files``,
-  ``patient_spellings``, ``practitioner_names``. ``testnet_defaults`` fills in what they leave out, and ``suggestions``
-  answers a wrong guess.
+  ``patient_spellings``. ``testnet_defaults`` fills in what they leave out, and ``suggestions`` answers a wrong guess.
 * What they read: ``summary``, ``layout``, ``progress``, ``local_time``, ``transaction_summaries``, ``consent_text``,
   ``proposal_text``, ``receipt_statements``, ``conditions``. ``record_files`` writes the files of an export.
-* Trails: ``trail_formats`` prints them, ``trail_gaps`` says what they may lack, and ``access_log`` verifies and adds
-  the hospital's log.
+* Trails: ``trail_acts`` groups their entries, ``trail_formats`` prints them, ``trail_gaps`` says what they may lack,
+  and ``access_log`` verifies and adds the hospital's log.
 * Research: ``encrypted_research`` has a patient's choices.
 * Staff with several DIDs: ``staff_links``; after a change of the login provider, ``account_changes`` and
   ``account_table``.

@@ -505,6 +505,8 @@ def _failure(error: OSError) -> CareTraceError:
 class TerminalFeedback(Feedback):
     """Shows the client's notes and progress on standard error."""
 
+    is_seen = True
+
     @override
     def note(self, text: str) -> None:
         """Print a note."""

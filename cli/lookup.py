@@ -1,7 +1,7 @@
 """What many commands look up at their node: evidence, people's names, and who may still act.
 
-A person's name in output is the one in the wallet, or the one that their hospital gives them. Commands do not accept
-the hospital's name as an argument.
+A person's name in output is the one in the wallet, or the one that their hospital gives them.
+``caretrace.client.names`` finds people by these names.
 
 Ending one right leaves the others in force, which a patient may not expect. So the functions ``with_*`` add to a
 command's result what remains, each right with the command that ends it:
@@ -27,6 +27,7 @@ import msgspec
 from caretrace.answers.consent import Consent, Provision
 from caretrace.answers.members import Evidence
 from caretrace.answers.trail import ActorNames, TrailLine
+from caretrace.client.code_names import member_named
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json, convert_response
 from caretrace.client.lookup import call_operation, fetch_person, resolve_id_prefix, resolve_transaction_prefix
@@ -78,7 +79,7 @@ def _proved_by(session: Session, text: str) -> str:
 def wallet_with_display_names(session: Session, people: Iterable[str], *, with_hospitals: bool = False) -> Wallet:
     """Return the session's wallet as it shows people, with the names that hospitals give to others among ``people``.
 
-    Only use it to show text: commands do not accept these names.
+    Only use it to show text: these names are not those of keys.
     Any hospital can give any name, so ``with_hospitals`` adds the person's: ``Dr Ben Osei (South Hospital)``.
 
     Raises:
@@ -96,7 +97,9 @@ def wallet_with_display_names(session: Session, people: Iterable[str], *, with_h
                 raise
             continue  # Patients are only shown to some.
         if person.name and with_hospitals and person.kind == "practitioner":
-            hospital = fetch_hospital_names(session).get(person.member, person.member)
+            member = person.present_member or person.member
+            chosen = fetch_hospital_names(session).get(member, member)
+            hospital = chosen if member_named(chosen) == member else member  # It may call itself like another.
             wallet.names_by_did[did] = f"{person.name} ({hospital})"
         elif person.name:
             wallet.names_by_did[did] = person.name

@@ -13,6 +13,7 @@ import click
 from typing_extensions import override
 
 from caretrace.client.behind import describe_old_state, known_until, marking_errors_of_old_state
+from caretrace.client.code_names import has_several_words, member_named
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.locator import NodeAndWalletLocator
 from caretrace.client.session import Session
@@ -58,6 +59,28 @@ class NodeResolvedArgument(NamedTuple):
 def normalise_id_or_member_name(text: str) -> str:
     """Return an id or a hospital's name as the ledger has it. People also type capitals."""
     return text.strip().lower()
+
+
+def hospital_name(text: str) -> str | NodeResolvedArgument:
+    """Return a member's name as the ledger has it. Only the node can tell whose display name a text is."""
+
+    def read(session: Session) -> str:
+        # Imported late: most people type the ledger's name.
+        from caretrace.client.names import find_member
+
+        # The command itself refuses an unknown member, or accepts a removed one.
+        return find_member(session, text) or member_named(text)
+
+    return NodeResolvedArgument(read) if has_several_words(text) else member_named(text)
+
+
+def _resolved(session: Session, value: Any) -> Any:
+    if isinstance(value, NodeResolvedArgument):
+        return value.read(session)
+    # An option that may be repeated. Other tuples, such as named ones, keep their type.
+    if type(value) is tuple:
+        return tuple(_resolved(session, each) for each in value)
+    return value
 
 
 class SinglePatientOption(click.Option):
@@ -247,11 +270,7 @@ def _session(function: Function, *, sends_first: bool = True, warns: bool = True
         if sends_first:
             _flush_outbox(session)
         with marking_errors_of_old_state(session, format_local_time):
-            known = {
-                name: value.read(session) if isinstance(value, NodeResolvedArgument) else value
-                for name, value in values.items()
-                if name not in LOCATOR_OPTIONS
-            }
+            known = {name: _resolved(session, value) for name, value in values.items() if name not in LOCATOR_OPTIONS}
             result = function(session, **known)
         result = _naming_period(result, ctx.meta.get(SEARCHED_PERIOD, {}))
         return _noting_old_state(session, result, warns=warns)

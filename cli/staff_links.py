@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from caretrace.answers.staff_links import LinkedPerson
 from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.lookup import call_operation, fetch_person
+from caretrace.client.names import fetch_staff_names, find_practitioner
 from caretrace.client.session import Session
 from caretrace.operations.operation import NoQuestion
 from caretrace.operations.staff_links import DUPLICATES, LINK, SEPARATE, StaffLink, StaffSeparation
@@ -13,7 +14,6 @@ from caretrace.protocol.people import FORMER_DIDS_SINCE
 from cli.command import CommandResult
 from cli.layout import format_table, printable
 from cli.options import current_os_user_name
-from cli.practitioner_names import fetch_staff_names, find_practitioner
 from cli.prompts import ask_yes_or_no
 from node.hospital.people.staff_duplicates import comparable_name
 

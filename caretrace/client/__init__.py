@@ -20,9 +20,9 @@ gets one for each operation from ``sessions``. On the node's socket, ``asker`` s
 it until the ledger has decided. ``freshness`` remembers that the node may be behind, ``behind`` says so, and
 ``restrictions`` confirms its lists. ``dropped_restrictions`` finds those that a reopening of the ledger has lost.
 
-``lookup`` resolves names and ids, ``code_names`` printed codes, and ``times`` the node's times. ``program`` runs a
-command for work that needs the node's packages. Whatever fails raises one of ``errors``. Notes and progress go to the
-caller's ``feedback``.
+``lookup`` resolves patients and ids, ``names`` other printed names, ``code_names`` printed codes, and ``times`` the
+node's times. ``program`` runs a command for work that needs the node's packages. Whatever fails raises one of
+``errors``. Notes and progress go to the caller's ``feedback``.
 
 Auditors copy ``trail_lines.py``, so it imports nothing of ours. ``cli`` and ``scripts`` have links to it.
 """

@@ -4,7 +4,8 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from caretrace.client.behind import known_until
-from caretrace.client.lookup import call_operation, find_did, resolve_id_prefix
+from caretrace.client.lookup import call_operation, resolve_id_prefix
+from caretrace.client.names import find_reader
 from caretrace.client.provisions import parse_purpose
 from caretrace.client.session import Session
 from caretrace.operations.consent import CHECK_READ, Check
@@ -36,7 +37,7 @@ class ConsentCheck:
 def check_read(session: Session, record: str, reader: str, purpose: str, asker: str) -> ConsentCheck:
     """Check one read. ``asker`` is a DID, or empty for the operator."""
     request = Check(
-        requester=find_did(session, reader),
+        requester=find_reader(session, reader),
         record=resolve_id_prefix(session, IdKind.RECORD, record),
         purpose=parse_purpose(purpose),
         asker=asker,

@@ -16,6 +16,9 @@ class ProgressMeter(Protocol):
 class Feedback:
     """Logs notes as warnings of the logger ``caretrace.client``, and shows no progress. Subclass it to show them."""
 
+    is_seen = False
+    """Whether a person reads the notes. Only then may a note say whom a name has selected."""
+
     def note(self, text: str) -> None:
         """Show the user a notice that is not an error."""
         # Imported late, because the commands print their notes.

@@ -11,8 +11,10 @@ import msgspec
 
 from caretrace.answers.ledger import Matches
 from caretrace.answers.members import Member
+from caretrace.answers.patient_names import PatientMatch
 from caretrace.answers.people import Person
 from caretrace.answers.status import Status
+from caretrace.client.code_names import choose_only, has_several_words, is_same_name
 from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
 from caretrace.client.http import Json, convert_response, from_hex, response_field
 from caretrace.client.session import Session
@@ -41,11 +43,14 @@ _MRN = re.compile(r"[0-9|]")
 _PARAMETER = re.compile(r"\{(\w+)(?::path)?\}")
 
 
-def find_did(session: Session, name_or_did: str) -> str:
-    """Return the DID, as text, of a name in the wallet, of a DID, or of an MRN at the node's hospital.
+def find_did(session: Session, name_or_did: str, *, by_whole_name: bool = True) -> str:
+    """Return the DID, as text, of a name in the wallet, of a DID, or of an MRN or a whole name at the node's hospital.
+
+    A whole name is unique only among the hospital's patients. Turn ``by_whole_name`` off for somebody who need not be
+    one, such as a delegate: a stranger with that name would get the rights.
 
     Raises:
-        CareTraceError: nobody has this name, or several patients have this MRN.
+        CareTraceError: nobody has this name, or several patients have this name or MRN.
         DidError: a malformed DID.
     """
     session.refuse_other_network()
@@ -54,6 +59,10 @@ def find_did(session: Session, name_or_did: str) -> str:
     may_be_mrn = member and _MRN.search(name_or_did) and not session.wallet.knows(name_or_did, member)
     if may_be_mrn and (did := _find_by_mrn_if_permitted(session, name_or_did)):
         return did
+    if member and by_whole_name and has_several_words(name_or_did):
+        if name_or_did not in session.patients_by_name:
+            session.patients_by_name[name_or_did] = _find_by_whole_name(session, name_or_did)
+        return session.patients_by_name[name_or_did]
     try:
         return encode_did(session.wallet.did(name_or_did, member))
     except CareTraceError as error:
@@ -91,6 +100,43 @@ def _find_by_mrn_if_permitted(session: Session, mrn: str) -> str | None:
         return None
 
 
+def _find_by_whole_name(session: Session, name: str) -> str:
+    """Return the chart of the hospital's only patient with a name. Only its operator may ask, and it is logged."""
+    from caretrace.operations.patient_names import LIST_PATIENTS, PatientListing
+
+    try:
+        listing = PatientListing(name=name, by=session.socket_asker.operator_name)
+        found = call_operation(session, LIST_PATIENTS, listing)[0].patients
+    except CareTraceError as error:
+        if not is_not_offered(error):
+            raise
+        raise usage_error(f"this node does not find {name} by name for you", "give the DID or the MRN") from None
+    # A namesake who has no chart yet may be the one who is meant.
+    about = {each.patient or each.number or "": _describe_patient(each) for each in found}
+    did = choose_only(name, "patients", about)
+    if did is None:
+        hint = "give the DID or the MRN, or search: caretrace patient find NAME --born DATE"
+        raise usage_error(f"{session.status.member} finds no patient by the name {name}", hint)
+    if not is_same_name(found[0].name or "", name):
+        raise usage_error(f"no patient is called exactly {name}", f"if you mean {about[did]}, give {did}")
+    if not found[0].patient or found[0].held:
+        why = "the EHR has reported another person under the MRN" if found[0].held else "this patient has no chart yet"
+        raise usage_error(f"{about[did]}: {why}", "ask the registration desk")
+    if session.feedback.is_seen:  # A program's log is no place for her data.
+        session.feedback.note(f"the patient is {about[did]}")
+    return did
+
+
+def _describe_patient(patient: PatientMatch) -> str:
+    mrn = (patient.number or "").rpartition("|")[2]
+    return f"{patient.name}, born {patient.birth_date or 'on an unknown day'}, MRN {mrn}"
+
+
+def is_not_offered(error: CareTraceError) -> bool:
+    """Tell whether a list is closed to the caller, or the node's release does not have it."""
+    return error.exit_code in (Exit.REFUSED, Exit.NOT_FOUND)
+
+
 def find_dids(session: Session, name_or_did: str) -> list[str]:
     """Return all DIDs, as text, that somebody uses under one name at different hospitals.
 
@@ -112,7 +158,7 @@ def find_signing_key_for_patient(session: Session, patient: str) -> Key:
         CareTraceError: the wallet does not have the patient's key, and several others.
     """
     try:
-        return session.key(patient)
+        return session.key(find_did(session, patient) if has_several_words(patient) else patient)
     except KeyFileMissingError:
         return session.only_key(None)
 
@@ -178,6 +224,8 @@ def find_signer_and_patient(
     session: Session, name_or_did: str | None, signer: str | None
 ) -> tuple[Key, str, bytes | None]:
     """Return the signing key, the patient's DID, and for a delegate the patient as the transaction must name them."""
+    if name_or_did and has_several_words(name_or_did):
+        name_or_did = find_did(session, name_or_did)  # The wallet knows the patient by another name.
     key = session.only_key(signer or name_or_did)
     # An empty name, as from an unset variable, must not turn a delegate's transaction into one about themselves.
     patient = encode_did(key.did) if name_or_did is None else find_did(session, name_or_did)

@@ -1,4 +1,4 @@
-"""Registers patients, enrols practitioners, and finds the other DIDs that a patient has linked."""
+"""Registers patients, enrols and revokes practitioners, and finds the other DIDs that a patient has linked."""
 
 import time
 from dataclasses import dataclass
@@ -15,7 +15,14 @@ from caretrace.client.writing import PreparedTransaction
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.operations.operation import OfPatient
 from caretrace.operations.people import LINKS
-from caretrace.protocol.people import EnrolPractitioner, PatientRegistered, PractitionerEnrolled, RegisterPatient
+from caretrace.protocol.people import (
+    EnrolPractitioner,
+    PatientRegistered,
+    PractitionerEnrolled,
+    PractitionerRevoked,
+    RegisterPatient,
+    RevokePractitioner,
+)
 
 
 def linked_dids(session: Session, did: str) -> dict[str, str | None]:
@@ -54,7 +61,7 @@ _YEAR_S = 365 * 24 * 3600
 
 @dataclass(frozen=True)
 class Registration:
-    """A patient or a practitioner whom the ledger now knows."""
+    """A patient or a practitioner whose entry on the ledger was made or changed."""
 
     did: str
     receipt: Receipt
@@ -97,6 +104,15 @@ def prepare_enrolment(
     return PreparedTransaction(
         key, EnrolPractitioner(key.file.public["sealing"], role, starts_s, until_s), result, is_sponsored=True
     )
+
+
+def prepare_revocation(did: str) -> PreparedTransaction[Registration]:
+    """Return the transaction by which the node's member ends a practitioner's enrolment."""
+
+    def result(receipt: Receipt) -> Registration:
+        return Registration(encode_did(receipt.event(PractitionerRevoked).practitioner), receipt)
+
+    return PreparedTransaction(None, RevokePractitioner(parse_did(did)), result, is_sponsored=True)
 
 
 def current_enrolment(session: Session, key: Key) -> Person | None:

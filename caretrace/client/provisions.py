@@ -29,10 +29,11 @@ from typing import Any
 from msgspec.structs import replace
 
 from caretrace.answers.consent import LabelKeeper, LabelTag, SealedLabelRule
-from caretrace.client.code_names import code_named, member_named
+from caretrace.client.code_names import choose_only, code_named, member_named
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import from_hex
-from caretrace.client.lookup import current_members, find_signing_key_for_patient, resolve_id_prefix
+from caretrace.client.lookup import find_signing_key_for_patient, resolve_id_prefix
+from caretrace.client.names import UnknownNameError, find_grantee, find_member, find_record, list_member_names
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, is_did, parse_did
@@ -99,9 +100,7 @@ def build_provision(
         purposes=tuple(map(parse_purpose, options.purposes)),
         categories=categories,
         tags=_labels_meant(options.labels, effect),
-        records=tuple(
-            IdKind.RECORD.parse(resolve_id_prefix(session, IdKind.RECORD, record)) for record in options.records
-        ),
+        records=tuple(IdKind.RECORD.parse(find_record(session, record, patient)) for record in options.records),
         days=options.days,
         provisions=_exceptions(session, options.excepted, "deny" if effect == "permit" else "permit"),
     )
@@ -179,42 +178,45 @@ def _actors(known_names: Sequence[str]) -> dict[str, Any]:
 def resolve_actor_name(session: Session, name: str) -> str:
     """Return the ledger's identifier for a name: a DID, a member, a role at one, or a whole typed id.
 
-    People's names are as the wallet has them; in all others, letter case does not matter.
+    The names of keys are as the wallet has them; in all others, letter case does not matter.
 
     Raises:
         CareTraceError: the name is unknown, or has two meanings.
     """
-    given = name
-    is_person = session.wallet.knows(name, session.status.member)
-    if not is_person and not is_did(name):
-        name = member_named(name)
-    member, slash, role = name.partition("/")
-    thing = kind_of_id(name)
-    # Genesis does not name members that joined later.
-    is_member = session.genesis.member(member) is not None or (
-        not is_person and not is_did(name) and thing not in _NAMED and member in _present_members(session)
-    )
-    if slash:
-        if not is_member or (code := code_named(role, ROLES)) is None:
-            raise usage_error(f"{given} is not a role at a member", f"MEMBER/ROLE, with one of {', '.join(ROLES)}")
-        return f"{member}/{code}"
-    if is_member and is_person:
-        raise usage_error(f"{name} is both a member and a key in the wallet", "give the person's DID, or rename them")
-    if is_member:
-        return name
-    if not is_person and thing in _NAMED:
+    if is_did(name):
+        return find_grantee(session, name)
+    if session.wallet.knows(name, session.status.member):
+        if session.genesis.member(name) is not None:
+            hint = "give the person's DID, or rename them"
+            raise usage_error(f"{name} is both a member and a key in the wallet", hint)
+        return encode_did(session.wallet.did(name, session.status.member))
+    thing = kind_of_id(name.lower())
+    if thing in _NAMED and session.genesis.member(name.lower()) is None:
         return resolve_id_prefix(session, thing, name)
+    hospital, slash, role = name.rpartition("/")
+    if slash:
+        code = code_named(role, ROLES)
+        if code is None or (member := find_member(session, hospital)) is None:
+            raise usage_error(f"{name} is not a role at a member", f"MEMBER/ROLE, with one of {', '.join(ROLES)}")
+        return f"{member}/{code}"
+    return _find_member_or_person(session, name)
+
+
+def _find_member_or_person(session: Session, name: str) -> str:
+    member = find_member(session, name)
+    if member and member == member_named(name):
+        return member
     try:
-        return encode_did(session.wallet.did(given, session.status.member))
-    except CareTraceError as error:
-        error.hint = f"{error.hint}; or name a hospital: {', '.join(_present_members(session))}"
+        did = find_grantee(session, name)
+    except UnknownNameError as error:
+        if member:
+            return member
+        error.hint = f"{error.hint}; or name a hospital: {', '.join(list_member_names(session))}"
         raise
-
-
-def _present_members(session: Session) -> list[str]:
-    """Return the current members, and those whom they have taken over from: their staff keeps the old name."""
-    members = current_members(session)
-    return [name for each in members for name in (each.name, *each.predecessors)]
+    # Attack: a hospital calls itself like a physician, and gets her patients' consents for all its staff.
+    if member:
+        choose_only(name, "recipients", {member: "a whole hospital", did: "a practitioner"})
+    return did
 
 
 def _exceptions(session: Session, excepted: Sequence[str], effect: Effect) -> tuple[Provision, ...]:
@@ -239,17 +241,23 @@ def _excepted_name(session: Session, text: str) -> str:
     Raises:
         CareTraceError: there is none. If the text describes a category or sensitivity, the error names its code.
     """
+    described = _CATEGORY_NAMES | _SENSITIVITY_NAMES
+    meant = [f"{name} ({words})" for name, words in described.items() if text.lower() in words.lower()]
+    no_code = f"{text} is not the code of a category or sensitivity"
+    hint = f"to except such records, give the code: {', '.join(meant)}"
     try:
-        return resolve_actor_name(session, text)
+        found = resolve_actor_name(session, text)
     except CareTraceError as error:
         if error.code == "name.not_found" and text.isupper():
             parse_sensitivity(text)
-        described = _CATEGORY_NAMES | _SENSITIVITY_NAMES
-        meant = [f"{name} ({words})" for name, words in described.items() if text.lower() in words.lower()]
         if meant:
-            error.message = f"{text} is not the code of a category or sensitivity, and {error.message}"
-            error.hint = f"to except such records, give the code: {', '.join(meant)}"
+            error.message = f"{no_code}, and {error.message}"
+            error.hint = hint
         raise
+    # A clinic may call itself "Reproductive Health". To except it would share the records that were meant.
+    if meant and found != member_named(text) and not session.wallet.knows(text, session.status.member):
+        raise usage_error(no_code, f"{hint}; to except who is called so, give {found}")
+    return found
 
 
 def _is_label(session: Session, text: str) -> bool:

@@ -1,4 +1,4 @@
-"""Adds a record to the vault of the node's member, and finds a record that has moved to another id."""
+"""Adds, corrects and withdraws records at the node's member, and finds a record that has moved to another id."""
 
 import os
 from collections.abc import Callable, Mapping, Sequence
@@ -7,11 +7,13 @@ from typing import IO, TypeVar
 from urllib.parse import quote
 
 from caretrace.answers.record import FiledRecord
-from caretrace.client.errors import CareTraceError, Exit
+from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.client.lookup import call_operation, find_did
+from caretrace.client.provisions import parse_category, parse_sensitivity
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
 from caretrace.keys.file_names import UNNAMED, FileName
-from caretrace.operations.record import FILE_RECORDS
+from caretrace.operations.record import FILE_RECORDS, WITHDRAW_RECORD, RecordWithdrawal
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RecordAmended, RecordRegistered
 
@@ -56,6 +58,51 @@ def upload_new_record(
     session.member_of(patient)  # For somebody who is not registered, the node would only name the missing right.
     about = {"patient": patient, "category": ",".join(categories), "sensitivity": tuple(labels), "date": days}
     return upload_record_content(session, file, about | more, file_name)
+
+
+def upload_correction(
+    session: Session,
+    record: str,
+    file: IO[bytes],
+    file_name: FileName,
+    *,
+    category: str | None,
+    labels: Sequence[str],
+    days: str | None,
+    not_about: Sequence[str] = (),
+    by: str,
+) -> FiledRecord:
+    """Send a file's content as the next version of a record. It keeps the category and days that are not given.
+
+    Raises:
+        CareTraceError: a code is unknown, or the node refuses it.
+    """
+    session.require_same_network()
+    query = {
+        "amends": record,
+        "category": parse_category(category) if category else None,
+        "sensitivity": tuple(map(parse_sensitivity, labels)),
+        "date": days,
+        "not_about": tuple(not_about),
+        "by": by,
+    }
+    return upload_record_content(session, file, query, file_name)
+
+
+def request_withdrawal(
+    session: Session, record: str, *, wrong_patient: bool, right_patient: str | None, by: str
+) -> FiledRecord:
+    """Have the node mark a record as entered in error. The response has no transaction if it was withdrawn before.
+
+    Raises:
+        CareTraceError: the right patient is unknown, or the node refuses it.
+    """
+    if right_patient is not None and not wrong_patient:
+        error = usage_error("--right-patient needs --wrong-patient")
+        raise error.with_library_message("right_patient= needs wrong_patient=True")
+    session.require_same_network()
+    right_did = "" if right_patient is None else find_did(session, right_patient)
+    return call_operation(session, WITHDRAW_RECORD, RecordWithdrawal(record, wrong_patient, by, right_did))[0]
 
 
 @dataclass(frozen=True)

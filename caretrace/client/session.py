@@ -106,6 +106,8 @@ class Session:
         """Whether a transaction of this command was sent, or waits in the outbox."""
         self.committed: list[OutboxEntry] = []
         """The transactions of this command that are committed."""
+        self.patients_by_name: dict[str, str] = {}
+        """The DIDs that this command has found by a whole name. The hospital logs each search."""
         self.view = MemberFilterState()
         """The limit of what a node on this machine shows to this command."""
         self.socket_asker = SocketAsker(locator)

@@ -8,12 +8,12 @@ from caretrace.answers.people import StaffNames
 from caretrace.client.errors import usage_error
 from caretrace.client.http import Json
 from caretrace.client.lookup import call_operation
+from caretrace.client.names import find_practitioner
 from caretrace.client.session import Session
 from caretrace.operations.people import CHANGE_STAFF, STAFF, OfMember, StaffChange
 from cli.command import CommandGroup, CommandResult
 from cli.layout import format_fields, format_table
-from cli.options import normalise_id_or_member_name, scoped_to_member, with_read_only_session
-from cli.practitioner_names import find_practitioner
+from cli.options import hospital_name, scoped_to_member, with_read_only_session
 from cli.staff_links import format_namesake_warnings
 
 # What nodes accept (docs/spec/staff.md): control characters, and separators of lines and paragraphs, are refused.
@@ -60,7 +60,7 @@ def set_hospital_name_and_contact(session: Session, name: str | None, contact: s
 
 
 @staff.command("list", example="caretrace staff list --node south\ncaretrace staff list north --node south")
-@click.argument("member", type=normalise_id_or_member_name, required=False)
+@click.argument("member", type=hospital_name, required=False)
 @with_read_only_session
 @scoped_to_member
 def list_staff(session: Session, member: str | None) -> CommandResult:

@@ -31,7 +31,7 @@ from cli.consent_text import format_provision_tree
 from cli.layout import format_fields, format_table, is_terminal
 from cli.options import (
     SinglePatientOption,
-    normalise_id_or_member_name,
+    hospital_name,
     scoped_to_member,
     with_read_only_session,
     with_revocation_session,
@@ -112,7 +112,7 @@ def list_treatments(session: Session, who: str) -> CommandResult:
 
 
 @treatment.command("object", example="caretrace treatment object south --patient pia --node north")
-@click.argument("member", metavar="MEMBER", type=normalise_id_or_member_name)
+@click.argument("member", metavar="MEMBER", type=hospital_name)
 @_patient
 @with_revocation_session
 def object_to_treatment_access(session: Session, member: str, who: str) -> CommandResult:

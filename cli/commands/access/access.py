@@ -15,6 +15,7 @@ from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, convert_response
 from caretrace.client.lookup import call_operation, find_did, resolve_id_prefix
 from caretrace.client.matched_charts import fetch_matches
+from caretrace.client.names import find_practitioner
 from caretrace.client.reading import confirm_record_received, require_creating_transaction_id
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339_from_ms
@@ -36,7 +37,6 @@ from cli.layout import (
 from cli.local_time import format_time_cell, format_zone_for_heading, hospital_zone
 from cli.lookup import format_entry_actor, format_hospital_contacts
 from cli.options import normalise_id_or_member_name, scoped_to_member, with_read_only_session, with_signing_session
-from cli.practitioner_names import find_practitioner
 from cli.session import home_of_node
 from cli.summary import Summary, format_count
 from cli.times import SINCE, UP_TO

@@ -44,6 +44,7 @@ from caretrace.client.emergencies import (
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, from_hex
 from caretrace.client.lookup import call_operation, fetch_person, find_did, iter_list_entries, resolve_id_prefix
+from caretrace.client.names import find_grantee, find_practitioner
 from caretrace.client.receipts import Receipt
 from caretrace.client.sending import (
     encode_transaction_body,
@@ -84,13 +85,13 @@ from cli.layout import format_fields, format_table, short_id
 from cli.lookup import format_actor, format_entry_actor
 from cli.options import (
     FILE,
+    hospital_name,
     normalise_id_or_member_name,
     scoped_to_member,
     with_read_only_session,
     with_signing_session,
     with_transaction_session,
 )
-from cli.practitioner_names import find_practitioner
 from cli.summary import StatusMark, Summary, format_count, format_list, format_local_time
 from cli.trail_gaps import noting_gaps
 from cli.writing import (
@@ -266,7 +267,7 @@ def _consequences(case: Emergency) -> str:
 @click.option(
     "--member",
     metavar="NAME",
-    type=normalise_id_or_member_name,
+    type=hospital_name,
     help="Emergencies that this member was informed of.  [the node's member]",
 )
 @click.option("--open", "is_open", is_flag=True, help="Only emergencies that wait for their review.")
@@ -456,7 +457,7 @@ def _draft_for_second(session: Session, key: Key, second_name: str, arguments: V
     Raises:
         CareTraceError: the ledger does not know the second signer, or the file exists.
     """
-    did = find_did(session, second_name)
+    did = find_grantee(session, second_name)
     other = fetch_person(session, did)
     payer = session.member_of(encode_did(key.did))
     if other.member == payer:

@@ -37,6 +37,7 @@ from caretrace.client import trail_lines
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json
 from caretrace.client.lookup import fetch_member, fetch_person, find_did, iter_list_entries, resolve_id_prefix
+from caretrace.client.names import find_practitioner
 from caretrace.client.session import Session
 from caretrace.client.times import format_rfc3339, rfc3339_from_ms
 from caretrace.client.trail import (
@@ -77,8 +78,7 @@ from cli.layout import (
 )
 from cli.local_time import Zone, format_time_cell, format_zone_for_heading, hospital_zone, with_local_times
 from cli.lookup import format_actor
-from cli.options import normalise_id_or_member_name, scoped_to_member, with_read_only_session
-from cli.practitioner_names import find_practitioner
+from cli.options import hospital_name, scoped_to_member, with_read_only_session
 from cli.summary import StatusMark, Summary, format_count, format_local_time
 from cli.times import SINCE, UP_TO
 from cli.trail_acts import count_accesses
@@ -403,7 +403,7 @@ def _trail_output(
     "member",
     example="caretrace audit member --from 1d --node north\ncaretrace audit member south --format csv --node south",
 )
-@click.argument("name", metavar="[MEMBER]", type=normalise_id_or_member_name, required=False)
+@click.argument("name", metavar="[MEMBER]", type=hospital_name, required=False)
 @period_options
 @format_option
 @with_read_only_session
@@ -654,7 +654,7 @@ class _Disclosure(msgspec.Struct, kw_only=True):
 @click.argument("who", metavar="PATIENT")
 @click.option("--from", "from_s", type=SINCE, help="From this block time on.  [six years ago]")
 @click.option("--until", "until_s", type=UP_TO, help="Up to this block time; a day includes its end.")
-@click.option("--by", metavar="MEMBER", type=normalise_id_or_member_name, help="Only disclosures by this member.")
+@click.option("--by", metavar="MEMBER", type=hospital_name, help="Only disclosures by this member.")
 @click.option("--fold", "is_folded", is_flag=True, help="Combine disclosures to one recipient for one purpose.")
 @click.option("--all", "is_whole", is_flag=True, help="Also list exempt disclosures, with the reason.")
 @click.option(

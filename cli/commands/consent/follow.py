@@ -3,7 +3,8 @@
 import click
 import msgspec
 
-from caretrace.client.lookup import fetch_person, find_did, find_signer_and_patient
+from caretrace.client.lookup import fetch_person, find_signer_and_patient
+from caretrace.client.names import find_grantee
 from caretrace.client.session import Session
 from caretrace.keys.did import parse_did
 from caretrace.protocol.people import (
@@ -39,7 +40,7 @@ def resume_for_moved_practitioner(
         rows = [[session.wallet.shown(each.practitioner), each.before, each.member, each.time] for each in waiting]
         text = format_table(["PRACTITIONER", "WAS AT", "IS AT", "SINCE"], rows, "nobody waits for an answer")
         return CommandResult({"patient": patient, "moved_practitioners": msgspec.to_builtins(waiting)}, text)
-    did = find_did(session, practitioner)
+    did = find_grantee(session, practitioner)
     member = fetch_person(session, did).member
     call = Follow(parse_did(did), member, named)
     return submit_payload(session, key, "consent.follow", call, lambda _: {"practitioner": did, "member": member})

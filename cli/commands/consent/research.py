@@ -12,6 +12,7 @@ from caretrace.answers.study import PatientResearch, SealedChoices, Study
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, convert_response
 from caretrace.client.lookup import current_members, find_did, resolve_id_prefix
+from caretrace.client.names import find_grantee
 from caretrace.client.provisions import parse_category
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
@@ -47,7 +48,7 @@ from cli.encrypted_research import (
 from cli.layout import format_fields, format_table, printable
 from cli.options import (
     SinglePatientOption,
-    normalise_id_or_member_name,
+    hospital_name,
     scoped_to_member,
     with_revocation_session,
     with_signing_session,
@@ -77,7 +78,7 @@ def research() -> None:
     "--member",
     "members",
     metavar="NAME",
-    type=normalise_id_or_member_name,
+    type=hospital_name,
     multiple=True,
     help="Only studies led by this member.",
 )
@@ -113,7 +114,7 @@ def set_rule(
         modifiers=tuple(map(parse_duo_term, modifiers)),
         categories=tuple(map(parse_category, categories)),
         members=members,
-        researchers=tuple(session.wallet.did(each, session.status.member) for each in researchers),
+        researchers=tuple(parse_did(find_grantee(session, each)) for each in researchers),
         studies=tuple(IdKind.STUDY.parse(resolve_id_prefix(session, IdKind.STUDY, each)) for each in studies),
         until_s=until_s,
     )

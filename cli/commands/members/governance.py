@@ -45,9 +45,11 @@ from caretrace.client.lookup import (
     iter_list_entries,
     resolve_id_prefix,
 )
+from caretrace.client.names import find_grantee
 from caretrace.client.sending import require_protocol
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339_from_ms
+from caretrace.keys.did import parse_did
 from caretrace.operations.members import PROPOSAL, PROPOSALS, OneProposal
 from caretrace.operations.operation import NoQuestion
 from caretrace.protocol.block import majority, quorum
@@ -86,7 +88,14 @@ from cli.commands.members.upgrades import fetch_upgrade_planner
 from cli.founding.spoken_words import card_fingerprint_words
 from cli.layout import format_fields, format_table, short_id, shorten_ids_and_times
 from cli.lookup import find_equivocation_evidence
-from cli.options import FILE, allow_fewer, if_needed_option, normalise_id_or_member_name, with_read_only_session
+from cli.options import (
+    FILE,
+    allow_fewer,
+    hospital_name,
+    if_needed_option,
+    normalise_id_or_member_name,
+    with_read_only_session,
+)
 from cli.preflight import find_removal_risks, warn_or_refuse_on_risks
 from cli.prompts import confirm, print_status, should_confirm
 from cli.proposal_text import format_change
@@ -267,7 +276,7 @@ def _card_in(proposal: Proposal) -> Admit | None:
     example="caretrace members propose role harbour validator --key north-organisation.key\n"
     "caretrace members propose role harbour observer --evidence e-5f3a --key north-organisation.key",
 )
-@click.argument("name", metavar="NAME", type=normalise_id_or_member_name)
+@click.argument("name", metavar="NAME", type=hospital_name)
 @click.argument("role", metavar="ROLE", type=click.Choice(["observer", "validator"]))
 @allow_fewer
 @vote_force_option
@@ -293,7 +302,7 @@ def propose_role_change(
 
 
 @propose.command("remove", example="caretrace members propose remove harbour --key north-organisation.key")
-@click.argument("name", metavar="NAME", type=normalise_id_or_member_name)
+@click.argument("name", metavar="NAME", type=hospital_name)
 @allow_fewer
 @vote_force_option
 @_proposing
@@ -310,8 +319,8 @@ def propose_removal(
 
 
 @propose.command("succeed", example="caretrace members propose succeed north east --key east-organisation.key")
-@click.argument("name", metavar="NAME", type=normalise_id_or_member_name)
-@click.argument("successor", metavar="SUCCESSOR", type=normalise_id_or_member_name)
+@click.argument("name", metavar="NAME", type=hospital_name)
+@click.argument("successor", metavar="SUCCESSOR", type=hospital_name)
 @allow_fewer
 @vote_force_option
 @member_signer_options
@@ -331,7 +340,7 @@ def propose_successor(
     "officers",
     example="caretrace members propose officers north ANN-KEY BOB-KEY --needed 2 --lost --key south-organisation.key",
 )
-@click.argument("name", metavar="MEMBER", type=normalise_id_or_member_name)
+@click.argument("name", metavar="MEMBER", type=hospital_name)
 @officer_appointment_parameters
 @click.option("--lost", is_flag=True, help="Its keys are lost. The new ones sign after seven days, unless it objects.")
 @click.option("--stolen", is_flag=True, help="Its keys are stolen. The new ones sign at once.")
@@ -358,7 +367,7 @@ def propose_new_officers(
 @propose.command(
     "appoint", example="caretrace members propose appoint east board --office ethics --key north-organisation.key"
 )
-@click.argument("member", metavar="MEMBER", type=normalise_id_or_member_name)
+@click.argument("member", metavar="MEMBER", type=hospital_name)
 @click.argument("who", metavar="PRACTITIONER")
 @click.option("--office", type=click.Choice(["ethics"]), help="The office: ethics board.")
 @click.option("--end", "ends", is_flag=True, help="End the practitioner's appointment.")
@@ -380,13 +389,14 @@ def propose_appointment(
     """
     if ends is (office is not None):
         raise usage_error("choose --office or --end", "--office ethics, or --end")
-    return _propose(
-        session, signer, Appoint(member, session.wallet.did(who, member), office), evidence, if_needed=if_needed
+    did = (
+        session.wallet.did(who, member) if session.wallet.knows(who, member) else parse_did(find_grantee(session, who))
     )
+    return _propose(session, signer, Appoint(member, did, office), evidence, if_needed=if_needed)
 
 
 @propose.command("prefix", example="caretrace members propose prefix maker 0614141 --key north-organisation.key")
-@click.argument("name", metavar="MEMBER", type=normalise_id_or_member_name)
+@click.argument("name", metavar="MEMBER", type=hospital_name)
 @click.argument("prefix", metavar="DIGITS")
 @click.option("--end", "ends", is_flag=True, help="End the member's right to this prefix.")
 @_or_vote
@@ -412,7 +422,7 @@ def propose_gs1_prefix(
 
 
 @propose.command("regulator", example="caretrace members propose regulator ministry --key north-organisation.key")
-@click.argument("name", metavar="MEMBER", type=normalise_id_or_member_name)
+@click.argument("name", metavar="MEMBER", type=hospital_name)
 @click.option("--end", "ends", is_flag=True, help="End the member's oversight.")
 @_or_vote
 @_proposing
@@ -428,7 +438,7 @@ def propose_regulator(
     example="caretrace members propose treating harbour --key north-organisation.key\n"
     "caretrace members propose treating maker --end --key north-organisation.key",
 )
-@click.argument("name", metavar="MEMBER", type=normalise_id_or_member_name)
+@click.argument("name", metavar="MEMBER", type=hospital_name)
 @click.option("--end", "ends", is_flag=True, help="Propose that it treats no patients, like a manufacturer.")
 @_or_vote
 @_proposing

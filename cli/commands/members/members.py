@@ -23,7 +23,7 @@ from cli.commands.members.transactions import (
 )
 from cli.home import format_home_option, listen_addresses_for, run_as_home_owner, running_pid, update_card_addresses
 from cli.layout import format_fields, format_table
-from cli.options import normalise_id_or_member_name, with_read_only_session
+from cli.options import hospital_name, with_read_only_session
 from cli.preflight import find_address_change_risks, force_option, warn_or_refuse_on_risks
 from cli.session import home_of_node
 from cli.settings_file import with_settings
@@ -106,7 +106,7 @@ def _treats(member: Member) -> object:
 
 
 @members.command("show", example="caretrace members show north")
-@click.argument("name", metavar="NAME", type=normalise_id_or_member_name)
+@click.argument("name", metavar="NAME", type=hospital_name)
 @with_read_only_session
 def show_member(session: Session, name: str) -> CommandResult:
     """Show a current or removed member: roles, keys, addresses.

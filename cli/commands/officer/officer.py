@@ -319,7 +319,7 @@ def _accounts(session: Session, people: Iterable[str], by: str) -> list[str]:
 
 def _in_wallet(session: Session, text: str, by: str) -> list[answers.StaffAccount]:
     try:
-        found = _ask(session, operations.ACCOUNTS, by, text=find_did(session, text))[0].accounts
+        found = _ask(session, operations.ACCOUNTS, by, text=find_did(session, text, by_whole_name=False))[0].accounts
     except CareTraceError:
         found = []  # It is no name in the wallet either, which the error below says.
     if not found:

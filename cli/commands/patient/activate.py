@@ -15,7 +15,7 @@ from caretrace.operations.worklist import ACTIVATE_CHART, ChartToActivate
 from cli.command import CliCommand, CommandResult
 from cli.consent_text import format_consent_sentence
 from cli.layout import printable
-from cli.options import normalise_id_or_member_name, patient_signer_option, with_signing_session
+from cli.options import hospital_name, patient_signer_option, with_signing_session
 from cli.writing import confirm_cosigning
 
 _CLOSES_ALL_TOPICS = (
@@ -30,7 +30,7 @@ _CLOSES_ALL_TOPICS = (
     example="caretrace patient activate south --as pia --node north\n"
     "caretrace patient activate south --code 7K2M-9QXA-41TD --extend-consents --as pia --node north",
 )
-@click.argument("member", metavar="HOSPITAL", type=normalise_id_or_member_name)
+@click.argument("member", metavar="HOSPITAL", type=hospital_name)
 @patient_signer_option("The patient.  [the only key]")
 @click.option("--code", metavar="CODE", help="The code from the hospital's letter or desk.")
 @click.option("--extend-consents", "extends", is_flag=True, help="Let your earlier consents cover that chart too.")

@@ -28,7 +28,7 @@ from cli.command import CliCommand, CommandResult
 from cli.commands.patient.names import move_mrns
 from cli.commands.patient.unclaimed import find_chart
 from cli.layout import format_fields, format_table, printable
-from cli.options import current_os_user_name, with_read_only_session
+from cli.options import current_os_user_name, hospital_name, with_read_only_session
 from cli.summary import StatusMark, format_count
 
 _patient = click.argument("patient", metavar="MRN|DID")
@@ -127,7 +127,13 @@ def _freezes(found: Freezes, if_none: str, change: str = "") -> CommandResult:
 @_patient
 @click.option("--separate", metavar="DID", help="Mark this chart as another person's. Nobody can undo it.")
 @click.option("--reason", help="How you know that. The hospital's node keeps it.")
-@click.option("--ask", "member", metavar="MEMBER", help="First ask this hospital, which learns who the patient is.")
+@click.option(
+    "--ask",
+    "member",
+    metavar="MEMBER",
+    type=hospital_name,
+    help="First ask this hospital, which learns who the patient is.",
+)
 @with_read_only_session
 def list_possible_duplicate_charts(
     session: Session, patient: str, separate: str | None, reason: str | None, member: str | None

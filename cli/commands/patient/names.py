@@ -44,15 +44,18 @@ from caretrace.operations.patient_names import (
     COMPARE_NUMBERS,
     FIND_PATIENTS,
     FORGET_NAME,
+    LIST_PATIENTS,
     MOVE_NUMBERS,
     NAME_PATIENT,
     NUMBER_HISTORY,
     OTHER_FILES,
+    PATIENTS_MAX,
     SEARCHES,
     NameSearch,
     NameToForget,
     NumbersToMove,
     OneNumber,
+    PatientListing,
     SearchesQuestion,
     TypedName,
 )
@@ -167,6 +170,40 @@ def search_patients(session: Session, words: tuple[str, ...], born: str, everywh
     note = f"no answer from {silent}: the patient may be known there; search again" if silent else ""
     return CommandResult(fields, format_table(columns, rows, "nobody found"), note).listing(
         rows, f"Found {format_count(len(rows), 'patient')}."
+    )
+
+
+@click.command("list", cls=CliCommand, example="caretrace patient list --node north")
+@click.option(
+    "--limit",
+    metavar="N",
+    type=click.IntRange(1, PATIENTS_MAX),
+    default=PATIENTS_MAX,
+    show_default=True,
+    help="Maximum rows.",
+)
+@click.option("--after", metavar="DID", default="", help="Continue a list after this patient.")
+@with_read_only_session
+def list_patients(session: Session, limit: int, after: str) -> CommandResult:
+    """List this hospital's patients who have a chart. It is logged, and each of them sees that.
+
+    These are the charts that the hospital has registered, or has an MRN for. Only its operator may list them. For a
+    patient who has no chart yet, use patient find.
+    """
+    listing = PatientListing(after=after, limit=limit, by=current_os_user_name())
+    found, fields = call_operation(session, LIST_PATIENTS, listing)
+    rows = [
+        [
+            session.wallet.names_by_did.get(each.patient or "", each.patient),
+            each.name,
+            each.birth_date,
+            each.number and format_mrn(each.number),
+        ]
+        for each in found.patients
+    ]
+    note = f"there may be more: add --after {found.next}" if found.next else ""
+    return CommandResult(fields, format_table(["PATIENT", "NAME", "BORN", "MRN"], rows, "no charts"), note).listing(
+        rows, f"Listed {format_count(len(rows), 'patient')} with a chart. Each of them can see that."
     )
 
 

@@ -52,7 +52,7 @@ from cli.layout import format_fields, format_table
 from cli.lookup import wallet_with_display_names, with_consents_left_by_delegate
 from cli.options import (
     FILE,
-    normalise_id_or_member_name,
+    hospital_name,
     patient_signer_option,
     scoped_to_member,
     with_read_only_session,
@@ -75,7 +75,17 @@ from cli.writing import (
 
 
 _SECTIONS = {
-    "Register and find": ("register", "name", "find", "show", "searches", "show-number", "move-number", "worklist"),
+    "Register and find": (
+        "register",
+        "name",
+        "list",
+        "find",
+        "show",
+        "searches",
+        "show-number",
+        "move-number",
+        "worklist",
+    ),
     "Relatives": (
         "delegate",
         "delegates",
@@ -105,6 +115,7 @@ _SECTIONS = {
         "forget": "cli.commands.patient.names:erase_demographics",
         "freeze": "cli.commands.patient.chart_holds:freeze_chart",
         "freezes": "cli.commands.patient.chart_holds:list_frozen_charts",
+        "list": "cli.commands.patient.names:list_patients",
         "move-number": "cli.commands.patient.names:reassign_mrn",
         "name": "cli.commands.patient.names:store_demographics",
         "object": "cli.commands.patient.unclaimed:record_registration_opt_out",
@@ -296,7 +307,9 @@ def appoint_delegate(
     whom. A new delegation replaces an earlier one for the same person. Consents that a delegate has granted stay in
     force when the delegation ends.
     """
-    arguments = Delegate(parse_did(find_did(session, delegate_name)), tuple(dict.fromkeys(scopes)), until_s)
+    arguments = Delegate(
+        parse_did(find_did(session, delegate_name, by_whole_name=False)), tuple(dict.fromkeys(scopes)), until_s
+    )
     return submit_payload(
         session,
         session.only_key(who),
@@ -321,7 +334,7 @@ def _delegated(committed: Receipt) -> dict[str, Any]:
 def end_delegation(session: Session, patient_name: str, delegate_name: str, who: str | None) -> CommandResult:
     """End a delegation at once, and list the consents that the delegate has granted, because they stay in force."""
     patient = find_did(session, patient_name)
-    delegate = find_did(session, delegate_name)
+    delegate = find_did(session, delegate_name, by_whole_name=False)
     who = who or patient_name
     key = session.key(who)
     ended = submit_payload(
@@ -360,7 +373,7 @@ def list_delegates(session: Session, who: str) -> CommandResult:
 @scoped_to_member
 def list_represented_patients(session: Session, who: str) -> CommandResult:
     """List the patients for whom somebody may act now, and how many requests are waiting for an answer."""
-    did = find_did(session, who)
+    did = find_did(session, who, by_whole_name=False)
     page, fields = call_operation(session, REPRESENTED, OfPerson(did))
     rows = [
         [session.wallet.shown(each.patient), each.member, each.scopes, each.until, each.requests]
@@ -397,9 +410,7 @@ _guardian = click.option("--guardian", metavar="WHO", required=True, help="The g
     help="What the court permits the guardian to do.",
 )
 @click.option("--until", "until_s", type=END, required=True, help="Until when.")
-@click.option(
-    "--second", metavar="MEMBER", type=normalise_id_or_member_name, help="The hospital that has also seen the decision."
-)
+@click.option("--second", metavar="MEMBER", type=hospital_name, help="The hospital that has also seen the decision.")
 @click.option("--for-second", "file", metavar="FILE", type=FILE, help="Where to write what it signs.")
 @unclaimed.identity_check_options(required=False)
 @with_transaction_session
@@ -436,7 +447,7 @@ def appoint_guardian(
             "delegation.period_over", "--until is in the past", hint=hint_for("delegation.period_over")
         )
     patient = parse_did(find_did(session, patient_name))
-    delegate = parse_did(find_did(session, guardian))
+    delegate = parse_did(find_did(session, guardian, by_whole_name=False))
     for did in (patient, delegate):
         session.member_of(encode_did(did))
     arguments = AppointGuardian(patient, delegate, tuple(dict.fromkeys(scopes)), until_s)
@@ -519,7 +530,7 @@ def end_guardianship(session: Session, patient_name: str, guardian: str) -> Comm
     That needs protocol version 6, and nobody can end that delegate's exclusions.
     """
     patient = find_did(session, patient_name)
-    delegate = find_did(session, guardian)
+    delegate = find_did(session, guardian, by_whole_name=False)
     ended = submit_payload(
         session,
         None,

@@ -35,7 +35,7 @@ from cli.commands.patient.unclaimed import find_chart, identity_check_options, r
 from cli.layout import format_fields, format_table
 from cli.lookup import wallet_with_display_names
 from cli.options import (
-    normalise_id_or_member_name,
+    hospital_name,
     patient_signer_option,
     scoped_to_member,
     with_read_only_session,
@@ -71,7 +71,7 @@ def recover() -> None:
 @click.option(
     "--desk",
     metavar="MEMBER",
-    type=normalise_id_or_member_name,
+    type=hospital_name,
     help="A hospital whose desk may help, after an ID check.",
 )
 @click.option("--nobody", is_flag=True, help="Withdraw your earlier choice.")
@@ -93,7 +93,7 @@ def choose_key_recovery_helpers(
     if desk and len(parties) >= _PARTIES_MAX:
         raise usage_error(f"beside --desk, name at most {_PARTIES_MAX - 1} people")
     desks = [from_hex(fetch_member(session, desk).organisation_key)] if desk else []
-    arguments = SetRecovery((*(parse_did(find_did(session, party)) for party in parties), *desks))
+    arguments = SetRecovery((*(parse_did(find_did(session, party, by_whole_name=False)) for party in parties), *desks))
     chosen = submit_payload(
         session, session.only_key(who), "identity.set_recovery", arguments, _patient_of(RecoveryChosen)
     )
@@ -154,7 +154,7 @@ def start_recovery(session: Session, patient: str, new_key: str, who: str) -> Co
     """Start a recovery: name the new key of a patient who lost theirs. First make sure that the patient is asking."""
     key = session.key(who)
     did = find_did(session, patient)
-    named = find_did(session, new_key)
+    named = find_did(session, new_key, by_whole_name=False)
     arguments = StartRecovery(parse_did(did), parse_did(named))
     started = submit_payload(session, key, "identity.start_recovery", arguments, _patient_of(RecoveryStarted))
     if "patient" not in started.fields:
@@ -193,7 +193,9 @@ def _second_step(session: Session, key: Key, patient: str, new_key: str) -> str:
 @with_transaction_session
 def confirm_recovery(session: Session, patient: str, new_key: str, who: str) -> CommandResult:
     """Confirm a recovery as the second person, from another member. The patient then has seven days to object."""
-    arguments = ConfirmRecovery(parse_did(find_did(session, patient)), parse_did(find_did(session, new_key)))
+    arguments = ConfirmRecovery(
+        parse_did(find_did(session, patient)), parse_did(find_did(session, new_key, by_whole_name=False))
+    )
     return submit_payload(session, session.key(who), "identity.confirm_recovery", arguments, _confirmed)
 
 
@@ -215,7 +217,7 @@ def attest_at_desk(
     chart = find_chart(session, patient)
     if chart.unclaimed and chart.accounts_to_recover:
         chart = find_chart(session, chart.accounts_to_recover[0])
-    key = find_did(session, new_key)
+    key = find_did(session, new_key, by_whole_name=False)
     is_second = key in (chart.keys_to_confirm or ())
     if not (chart.desk_recovery or is_second):
         code = "recovery.desk_not_chosen"

@@ -39,7 +39,7 @@ from cli.layout import format_fields, format_mrn, format_table, printable
 from cli.options import (
     FILE,
     current_os_user_name,
-    normalise_id_or_member_name,
+    hospital_name,
     with_read_only_session,
     with_signing_session,
 )
@@ -228,9 +228,7 @@ _IS_PATIENT = "Is the person in front of you this patient"
 @click.argument("patient", metavar="MRN|DID")
 @_new_key
 @identity_check_options(required=True)
-@click.option(
-    "--second", metavar="MEMBER", type=normalise_id_or_member_name, help="The other hospital, if two must sign."
-)
+@click.option("--second", metavar="MEMBER", type=hospital_name, help="The other hospital, if two must sign.")
 @click.option("--for-second", "draft", metavar="FILE", type=FILE, help="Where to write what it signs.")
 @with_signing_session
 def claim_chart(

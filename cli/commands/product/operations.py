@@ -24,11 +24,11 @@ from typing import Any, get_args
 import click
 
 from caretrace.answers import product as answers
+from caretrace.client.code_names import choose_only, is_same_name
 from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.goods import submit_goods_operation
 from caretrace.client.http import Json
 from caretrace.client.lookup import call_operation, find_did, resolve_id_prefix
-from caretrace.client.names import choose_only, is_same_name
 from caretrace.client.session import Session
 from caretrace.client.times import datetime_from_ms
 from caretrace.client.writing import await_commit
@@ -51,7 +51,7 @@ from cli.commands.product.packs import (
 from cli.commands.product.patients import fetch_patient_labels
 from cli.commands.product.queries import fetch_pack_verdict
 from cli.layout import format_table, is_terminal
-from cli.options import normalise_id_or_member_name, with_read_only_session, with_transaction_session
+from cli.options import hospital_name, with_read_only_session, with_transaction_session
 from cli.summary import StatusMark, Summary, format_count
 from cli.times import END, EXPIRY, PRINTED_EXPIRY
 from cli.writing import await_commit_result, with_summary_sentence
@@ -133,7 +133,7 @@ def unpack_container(session: Session, sscc: str, goods: dict[str, Any]) -> Comm
 @click.option(
     "--to",
     metavar="MEMBER",
-    type=normalise_id_or_member_name,
+    type=hospital_name,
     required=True,
     help="The receiver. Its node has to be running.",
 )
@@ -618,7 +618,7 @@ def list_implants(session: Session, who: str | None, recalled: bool, history: bo
     "--from",
     "hospital",
     metavar="MEMBER",
-    type=normalise_id_or_member_name,
+    type=hospital_name,
     required=True,
     help="The hospital that implanted the devices.",
 )

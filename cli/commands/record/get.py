@@ -11,15 +11,13 @@ import click
 
 from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.http import Json
-from caretrace.client.lookup import call_operation, find_did, resolve_id_prefix
+from caretrace.client.lookup import find_did
 from caretrace.client.provisions import parse_category, parse_purpose
 from caretrace.client.reading import Reading, ReadRequest, read_record, resolve_read_request, warnings_about
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
-from caretrace.operations.record import RECORD, OneRecord
-from caretrace.protocol.ids import IdKind
 from cli.command import CliCommand, CommandResult, wants_json
-from cli.commands.record.options import find_reader_key
+from cli.commands.record.options import find_reader_key, find_record_in_chart
 from cli.commands.record.record import at_current_id, format_brief_records
 from cli.consent_text import format_categories
 from cli.layout import format_fields, format_purpose, is_brief, printable, short_id
@@ -68,6 +66,8 @@ def read_record_content(
 ) -> CommandResult:
     """Read a record under the patient's consent. The ledger records each read.
 
+    RECORD is an id. With --patient, at the node of the hospital that has the record, it may be a file name.
+
     First the ledger decides about your request. Then the custodian records that it serves the record, and releases the
     key. The command checks each step by its receipt, and the content by the commitment on the ledger. Finally it
     confirms on the ledger that you have the record. If the read fails, repeat it with --access, which uses no further
@@ -80,9 +80,7 @@ def read_record_content(
         raise usage_error("--json requires --out FILE", "--out FILE")
     key = find_reader_key(session, who, patient, has_reason=bool(code or case_id))
     if record_id and not (categories or latest or (patient and study_id)):
-        chosen, remarks = [resolve_id_prefix(session, IdKind.RECORD, record_id)], list[str]()
-        if patient:
-            _require_in_chart(session, chosen[0], patient)
+        chosen, remarks = [find_record_in_chart(session, record_id, patient)], list[str]()
     elif patient and not (record_id or study_id or access):
         chosen, remarks = _choose_records(session, key, find_did(session, patient), categories, code, latest=latest)
     else:
@@ -167,12 +165,6 @@ def _read_latest(session: Session, chosen: list[str], read: Callable[[str], Comm
         # At once, because the next read may be refused.
         session.feedback.note(f"{short_id(record)} does not count: {why}.")
     raise CareTraceError("record.not_found", "all matching records that you may read are withdrawn")
-
-
-def _require_in_chart(session: Session, record: str, patient: str) -> None:
-    found, _ = call_operation(session, RECORD, OneRecord(record))
-    if found.patient != find_did(session, patient):
-        raise usage_error(f"{short_id(record)} is in another chart", "to read it anyway, leave out --patient")
 
 
 def _choose_records(

@@ -1,16 +1,41 @@
-"""Options that several ``record`` commands share: adding an erased record again, and who reads."""
+"""Options that several ``record`` commands share: which record, adding an erased one again, and who reads."""
 
 from collections.abc import Sequence
 
 import click
 
-from caretrace.client.errors import usage_error
-from caretrace.client.lookup import resolve_id_prefix
+from caretrace.client.errors import CareTraceError, usage_error
+from caretrace.client.lookup import call_operation, find_did, resolve_id_prefix
+from caretrace.client.names import find_record
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
+from caretrace.operations.record import RECORD, OneRecord
 from caretrace.protocol.codes import RETENTION_BASES
-from caretrace.protocol.ids import IdKind
+from caretrace.protocol.ids import IdKind, kind_of_id
+from cli.layout import short_id
 from cli.options import Function, decided_by_option
+
+chart_option = click.option("--patient", metavar="PATIENT", help="Whose record it is. RECORD may then be a file name.")
+
+
+def find_record_in_chart(session: Session, typed: str, patient: str | None) -> str:
+    """Return the id of the record that RECORD and ``--patient`` name.
+
+    Raises:
+        CareTraceError: there is none, there are several, or it is another patient's.
+    """
+    if not patient:
+        try:
+            return resolve_id_prefix(session, IdKind.RECORD, typed)
+        except CareTraceError as error:
+            if kind_of_id(typed.strip().lower()) is None:
+                error.hint = f"{error.hint}; for a file name, add --patient"
+            raise
+    did = find_did(session, patient)
+    record = find_record(session, typed, did)
+    if call_operation(session, RECORD, OneRecord(record))[0].patient != did:
+        raise usage_error(f"{short_id(record)} is in another chart", "if you mean it anyway, leave out --patient")
+    return record
 
 
 def reingest_options(command: Function) -> Function:

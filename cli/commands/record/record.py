@@ -34,11 +34,12 @@ from caretrace.answers.record import (
 from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.http import Json, convert_response, from_hex
 from caretrace.client.lookup import call_operation, fetch_member, find_did, find_dids, resolve_id_prefix
-from caretrace.client.provisions import parse_category, parse_sensitivity
+from caretrace.client.provisions import parse_sensitivity
 from caretrace.client.records import (
     new_record_from_receipt,
+    request_withdrawal,
     retry_with_new_record_id,
-    upload_record_content,
+    upload_correction,
 )
 from caretrace.client.restrictions import confirming_list
 from caretrace.client.sending import encrypt_text_for_readers
@@ -53,11 +54,9 @@ from caretrace.operations.record import (
     RECORD,
     REFILE,
     RELEASE_RECORD,
-    WITHDRAW_RECORD,
     CorrectionsQuestion,
     FileNamesQuestion,
     OneRecord,
-    RecordWithdrawal,
     Refiling,
 )
 from caretrace.protocol.emergency import SealedWords
@@ -73,6 +72,7 @@ from caretrace.protocol.record import (
 from caretrace.protocol.signatures import sign
 from cli.command import CommandGroup, CommandResult
 from cli.commands.record.conversion import await_conversions
+from cli.commands.record.options import chart_option, find_record_in_chart
 from cli.consent_text import format_categories
 from cli.layout import format_fields, format_table, printable, short_id
 from cli.lookup import fetch_hospital_names
@@ -80,6 +80,7 @@ from cli.options import (
     INPUT,
     current_os_user_name,
     decided_by_option,
+    hospital_name,
     patient_signer_option,
     scoped_to_member,
     with_read_only_session,
@@ -245,9 +246,10 @@ def _format_status(shown: Record, member: str) -> str:
 
 @record.command("show", example="caretrace record show r-mfrgg --node north")
 @click.argument("record_id", metavar="RECORD")
+@chart_option
 @_names_option
 @with_read_only_session
-def show_record_metadata(session: Session, record_id: str, with_names: bool) -> CommandResult:
+def show_record_metadata(session: Session, record_id: str, patient: str | None, with_names: bool) -> CommandResult:
     """Show what the ledger says of a record. It never has the content."""
 
     def shown(record: str) -> CommandResult:
@@ -258,7 +260,7 @@ def show_record_metadata(session: Session, record_id: str, with_names: bool) -> 
             lambda: _record_summary(session, found, name)
         )
 
-    return at_current_id(resolve_id_prefix(session, IdKind.RECORD, record_id), shown)
+    return at_current_id(find_record_in_chart(session, record_id, patient), shown)
 
 
 def _record_summary(session: Session, shown: Record, name: str | None) -> Summary:
@@ -314,6 +316,7 @@ def at_current_id(record: str, command: Callable[[str], CommandResult]) -> Comma
 )
 @click.argument("record_id", metavar="RECORD")
 @click.argument("path", metavar="[FILE]", type=INPUT, required=False)
+@chart_option
 @click.option("--category", "code", metavar="CODE", help="Another category.  [the record's own]")
 @click.option("--sensitivity", "sensitivities", metavar="CODE", multiple=True, help="A further HL7 sensitivity.")
 @click.option("--date", "days", metavar="YYYY-MM-DD", type=CLINICAL_DATE, help="The clinical day, month or year.")
@@ -330,6 +333,7 @@ def amend_record(
     session: Session,
     record_id: str,
     path: Path | None,
+    patient: str | None,
     code: str | None,
     sensitivities: tuple[str, ...],
     days: tuple[str, str] | None,
@@ -346,7 +350,7 @@ def amend_record(
     # Imported late: only this command needs it.
     from node.formats.analysis.classification import UNDATED
 
-    record = resolve_id_prefix(session, IdKind.RECORD, record_id)
+    record = find_record_in_chart(session, record_id, patient)
     topics = tuple(map(_topic, denied))
     session.require_same_network()
     if path is None:
@@ -354,16 +358,18 @@ def amend_record(
             raise usage_error("name the corrected file", "FILE, or --not-about CODE alone")
         deposited, _ = call_operation(session, REFILE, Refiling(record, not_about=topics, by=by))
     else:
-        query = {
-            "amends": record,
-            "category": parse_category(code) if code else None,
-            "sensitivity": tuple(map(parse_sensitivity, sensitivities)),
-            "date": "/".join(dict.fromkeys(days)) if days else None,
-            "not_about": topics,
-            "by": by,
-        }
         with path.open("rb") as file:
-            deposited = upload_record_content(session, file, query, FileName(path.name))
+            deposited = upload_correction(
+                session,
+                record,
+                file,
+                FileName(path.name),
+                category=code,
+                labels=sensitivities,
+                days="/".join(dict.fromkeys(days)) if days else None,
+                not_about=topics,
+                by=by,
+            )
     if not deposited.transaction:
         return CommandResult(
             {"record": record, "amends": None}, f"{record} does not have these labels, and will not get them"
@@ -385,6 +391,7 @@ def _topic(code: str) -> str:
 
 @record.command("withdraw", example="caretrace record withdraw r-mfrgg --node north")
 @click.argument("record_id", metavar="RECORD")
+@chart_option
 @click.option(
     "--wrong-patient", is_flag=True, help="It is about another person: none of its versions ever opens again."
 )
@@ -392,7 +399,7 @@ def _topic(code: str) -> str:
 @decided_by_option
 @with_transaction_session
 def withdraw_record(
-    session: Session, record_id: str, wrong_patient: bool, right_patient: str | None, by: str
+    session: Session, record_id: str, patient: str | None, wrong_patient: bool, right_patient: str | None, by: str
 ) -> CommandResult:
     """Mark a record as entered in error, with the facts that were converted from it.
 
@@ -402,12 +409,8 @@ def withdraw_record(
     With --right-patient, that person sees who has read the misfiled record. You can also name them later. The record
     does not move: add or import its file for them.
     """
-    if right_patient is not None and not wrong_patient:
-        raise usage_error("--right-patient needs --wrong-patient")
-    record = resolve_id_prefix(session, IdKind.RECORD, record_id)
-    session.require_same_network()
-    right_did = "" if right_patient is None else find_did(session, right_patient)
-    made, _ = call_operation(session, WITHDRAW_RECORD, RecordWithdrawal(record, wrong_patient, by, right_did))
+    record = find_record_in_chart(session, record_id, patient)
+    made = request_withdrawal(session, record, wrong_patient=wrong_patient, right_patient=right_patient, by=by)
     if wrong_patient:
         sentence = "The record is withdrawn as another person's. None of its versions opens any more."
     else:
@@ -466,7 +469,9 @@ def store_record_copy(session: Session, record_id: str) -> CommandResult:
 
 @record.command("take-back", example="caretrace record take-back r-mfrgg --from west --as pia --node north")
 @click.argument("record_id", metavar="RECORD")
-@click.option("--from", "member", metavar="MEMBER", required=True, help="The hospital that has the copy.")
+@click.option(
+    "--from", "member", metavar="MEMBER", type=hospital_name, required=True, help="The hospital that has the copy."
+)
 @patient_signer_option("The patient, or a delegate.  [the only key in the wallet]")
 @with_signing_session
 def revoke_record_copy(session: Session, record_id: str, member: str, who: str | None) -> CommandResult:
@@ -478,7 +483,6 @@ def revoke_record_copy(session: Session, record_id: str, member: str, who: str |
     """
     record = resolve_id_prefix(session, IdKind.RECORD, record_id)
     key = session.only_key(who)
-    member = member.strip().lower()
     rows = list[Json]()
 
     def list_copies() -> list[str]:

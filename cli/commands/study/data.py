@@ -270,7 +270,7 @@ def _former_participants(session: Session, study_id: str) -> ResultRecipients:
 def _chosen_cohort(session: Session, key: Key, study: str, to: tuple[str, ...]) -> _Cohort:
     """Find out which of the chosen participants the ledger names. It cannot check the others, so check them here."""
     cohort = _Cohort([], [], {}, [])
-    for did in (find_did(session, each) for each in to):
+    for did in (find_did(session, each, by_whole_name=False) for each in to):
         patient = parse_did(did)
         standing = fetch_participation_ticket(session, study, did) if supports_encrypted_rules(session) else None
         if standing is None or standing.is_named:
