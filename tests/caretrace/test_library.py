@@ -493,3 +493,36 @@ def test_a_printed_error_has_its_code_and_its_hint(cast: Cast) -> None:
 
 def test_the_package_names_its_release() -> None:
     assert caretrace.__version__ == tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+
+
+def test_a_record_is_corrected_and_then_withdrawn_once(cast: Cast, tmp_path: Path) -> None:
+    corrected = tmp_path / "corrected.txt"
+    corrected.write_bytes(b"HbA1c 6.4 %")
+
+    correction = cast.pia.records.amend(cast.record, corrected)
+    reading = cast.pia.records.read(correction)
+    withdrawal = cast.pia.records.withdraw(correction)
+
+    assert (reading.content, reading.name) == (b"HbA1c 6.4 %", "corrected.txt")
+    assert withdrawal is not None
+    assert {(each.newest, each.category) for each in cast.pia.records.of_patient()} == {(withdrawal.id, "laboratory")}
+    assert cast.pia.records.withdraw(correction) is None
+
+
+def test_another_persons_record_never_opens_after_its_withdrawal(cast: Cast) -> None:
+    assert code_of(UsageError, cast.pia.records.withdraw, cast.record, right_patient="pia") == "usage"
+
+    cast.pia.records.withdraw(cast.record, wrong_patient=True)
+
+    assert code_of(CareTraceError, cast.pia.records.read, cast.record) == "record.misfiled"
+
+
+def test_only_their_hospital_revokes_a_practitioner_who_then_reads_nothing(cast: Cast) -> None:
+    cast.pia.consents.grant(to="ben", purposes="TREAT")
+    with pytest.raises(RefusedError):
+        cast.pia.people.revoke("ben")
+    assert cast.ben.records.read(cast.record, purpose="TREAT").content == RESULT
+
+    cast.ben.people.revoke("ben")
+
+    assert "revoked" in code_of(RefusedError, cast.ben.records.read, cast.record, purpose="TREAT")
