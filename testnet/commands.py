@@ -10,8 +10,11 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
+from caretrace.client.code_names import member_named
 from caretrace.client.errors import CareTraceError, usage_error
+from caretrace.client.http import Json, NodeClient
 from caretrace.client.locator import TESTNET_FILE
+from caretrace.operations.people import CHANGE_STAFF
 from caretrace.protocol.block import EngineName
 from caretrace.protocol.versions import FOUNDING, NEWEST, OLDER_FOUNDING, RELEASED
 from cli.command import CommandGroup, CommandResult
@@ -53,6 +56,7 @@ from testnet.samples import add_samples
 from testnet.tour.process import TOUR_PORTS
 
 _NODES_MAX = 16
+_REQUEST_S = 30.0
 
 
 @click.group(
@@ -211,7 +215,19 @@ def up(
         is_pilot=is_pilot,
         names=names,
     )
+    if names_text:
+        _set_display_names(cluster, names_text)
     return _finish_start(cluster, tour_port, has_samples=has_samples)
+
+
+def _set_display_names(cluster: Cluster, names_text: str) -> None:
+    """Let trails and pages show the names that the ledger cannot spell, such as "St Mary's", as they were typed."""
+    typed = {member_named(each): each.strip() for each in names_text.split(",")}
+    for node in cluster.places:
+        if typed.get(node.name, node.name).lower() != node.name:
+            NodeClient(node.name, node.socket, _REQUEST_S).post(
+                CHANGE_STAFF.path(), {"hospital": typed[node.name]}, Json
+            )
 
 
 def _finish_start(cluster: Cluster, tour_port: int | None, *, has_samples: bool = False) -> CommandResult:

@@ -6,6 +6,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
+from caretrace.client.code_names import member_named
 from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.locator import TESTNET_FILE
 from caretrace.keys.keyfile import load_key_file
@@ -240,7 +241,7 @@ def parse_hospital_name(text: str) -> str:
     Raises:
         CareTraceError: no member can have it, or the network needs that folder.
     """
-    name = text.strip().lower()
+    name = member_named(text)
     require_member_name(name)
     if name in _RESERVED_NAMES:
         raise usage_error(f"a test network uses the name {name} for its own files", f"a name such as {name}-clinic")

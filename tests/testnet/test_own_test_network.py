@@ -23,13 +23,14 @@ def validators(network, node):
 
 
 def test_hospitals_with_own_names_stop_join_and_leave_after_an_interrupted_start(network):
-    up = ("testnet", "up", "--names", "Mercy, st-jude,city,county", "--base-port", str(base_port()))
+    up = ("testnet", "up", "--names", "Mercy, St. Jude,city,county", "--base-port", str(base_port()))
     interrupted = network.begin(*up)
     until((network.folder / "mercy").exists)
     interrupted.send_signal(signal.SIGINT)
     interrupted.communicate(timeout=PATIENCE_S)
 
     assert network.ask(*up)["tour"]
+    assert network.ask("staff", "list", "--node", "St. Jude")["hospital"] == "St. Jude"
     assert "testnet add" in network.refusal("testnet", "remove", "city", exit_code=2)["hint"]
 
     network.ask("testnet", "add", "harbour")
