@@ -68,6 +68,7 @@ def choose(phone: Browser, page: str, network: RunningNetwork, hospital: str) ->
     phone.press("nav a", "Sharing")
     phone.press("#let-in")
     choose_hospital(phone, hospital)
+    phone.see("#next")  # This step still needs the node.
 
 
 def see_kept(phone: Browser) -> None:
@@ -84,6 +85,7 @@ def wait_on_the_account_page(phone: Browser, page: str, network: RunningNetwork)
     phone.press("nav a", "Sharing")
     phone.press("#let-in")
     choose_hospital(phone, "South Hospital")
+    phone.see("#next")  # This step still needs the node.
     phone.connect(is_connected=False)
     share_now(phone)
     see_kept(phone)
