@@ -75,11 +75,12 @@ def register_test_people(cluster: Cluster) -> None:
     runner = DemoRunner(cluster.folder)
     wallet = ("--wallet", str(people_wallet_folder(cluster)))
     for node in cluster.places:
+        client = NodeClient(node.name, node.socket, _TIMEOUT_S)
         about = {
-            "hospital": f"{node.name.title()} Hospital",
+            "hospital": client.get("/v1/staff", Json).get("hospital") or f"{node.name.title()} Hospital",
             "contact": f"Privacy office, privacy@{node.name}.example, 020 7946 0000",
         }
-        NodeClient(node.name, node.socket, _TIMEOUT_S).post("/v1/staff", about, Json)
+        client.post("/v1/staff", about, Json)
     if not is_registered(home, did_of(cluster, "patient")):
         runner.run("patient", "register", "--as", "patient", "--node", home.name, *wallet)
     if not is_registered(other, did_of(cluster, "practitioner")):
