@@ -106,6 +106,7 @@ from node.ledger.contracts.study import is_valid_participation_ticket, state_wit
 # --- One record -------------------------------------------------------------------------------------------------------
 
 
+# HL7's purpose of use "healthcare research".
 STUDY_PURPOSE = "HRESCH"
 
 
@@ -192,6 +193,7 @@ def decide_request(
     )
     is_own = may_read_as_patient_or_delegate(state, record.patient, did, context.time_s)
     claim_s = legal_hold_access_end_s(state, arguments.record, person, arguments.purpose, context.time_s)
+    # A legal claim comes first, because neither a requested erasure nor an exclusion prevents it.
     if claim_s is not None and not is_own and arguments.case is None and isinstance(person, Practitioner):
         if invalid := enrolment_refusal_code(person, context.time_s, state):
             raise attempt.refused(invalid, "signers")
@@ -216,6 +218,7 @@ def decide_request(
         if not decision.is_permitted:
             raise attempt.refused("consent.denied")
         limits = count_consent_use(state, decision.consent, request)
+    # The break-glass access that the permit cites. That of a patient or a delegate is ignored: they need none.
     cited = None
     if decision is not OWN and arguments.case is not None:
         cited = (arguments.case, load_emergency(state, arguments.case))
@@ -499,6 +502,7 @@ def _decide_each(
             # An argument that all records share, such as the purpose, keeps its field name.
             if alone in ("record", "access"):
                 error.field = f"{field}[{place}]"
+            # Only a refusal that the patient's trail shows has events. Any other one refuses the whole transaction.
             if not error.events:
                 raise
             first = first or error

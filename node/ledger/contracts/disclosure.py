@@ -1,6 +1,9 @@
 """The rule for a disclosure: one transaction that permits and serves a page of records (docs/adr/0082).
 
 Each record gets the decision of a single request. The state keeps no permit, only the counts of limited consents.
+
+The reader and the holder both sign it. ``access`` explains the usual three transactions of a read, and
+``node.ledger.views.disclosure`` derives the permits from the block when they are needed.
 """
 
 from functools import partial
@@ -50,6 +53,7 @@ def disclose_records(context: ExecutionContext, state: StateReader) -> StateChan
     if did != patient and len(arguments.records) > most:
         raise ContractError("access.too_many", "records", most=most)
     counts = StateOverlay(state)
+    # The positions of the records, by their *ground*: the consent that permits them, and the end of the permit.
     places = dict[tuple[bytes | None, int], list[int]]()
     case = None
     decisions = AccessDecisionCache[AccessPermitted](state, did, patient, context.time_s, is_holder=False)

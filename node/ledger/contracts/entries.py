@@ -1,6 +1,9 @@
 """The state entries that the rules of several subjects share (docs/reference/state.md).
 
 An entry that belongs to one subject is declared beside its rules.
+
+These entries are hashed into the state's root, as arrays of their fields. So the fields, their order and the keys of
+the tables must stay as they are. Times end in ``_ms`` or ``_s``, and count from 1970.
 """
 
 from typing import Literal
@@ -15,6 +18,8 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.members import Change, ProposalEnding
 from caretrace.protocol.study import StudyTerms
 
+# A member's keys. "organisation" is its identity and its first officer, "node" signs votes on blocks, "service" signs
+# the transactions of its node, and others encrypt for "encryption".
 KeyKind = Literal["organisation", "node", "service", "encryption"]
 
 
@@ -48,6 +53,7 @@ class Patient(StateEntry, frozen=True, tag="patient", kw_only=True):
 
     member: str
     signing_key: bytes
+    # The person's encryption key. The stored name says "sealing".
     sealing_key: bytes
     newest_consent: bytes | None
     newest_record: bytes | None
@@ -77,9 +83,12 @@ class RecordEntry(StateEntry, frozen=True, kw_only=True):
 
     patient: bytes
     custodian: str
+    # The main category, the keyed tags of all labels, and the year (0: unknown, or several). ``record_state`` has the
+    # rest.
     category: str
     tags: tuple[bytes, ...]
     year: int
+    # A commitment to the content, and a pointer to its ciphertext.
     commitment: bytes
     pointer: bytes
     height: int
@@ -92,11 +101,15 @@ class ConsentEntry(StateEntry, frozen=True, kw_only=True):
 
     patient: bytes
     is_exclusion: bool
+    # Whether an exclusion also holds against break-glass access.
     emergency: bool
     provision: Provision
+    # Each practitioner gets at most this many permits, for at most ``records_max`` different records. None is no limit.
     uses: int | None
     records_max: int | None
+    # Who has signed for the patient; None if the patient has.
     delegate: bytes | None
+    # When the patient gave the consent, if that was earlier and elsewhere.
     dated: str | None
     height: int
     time_ms: int
@@ -129,12 +142,14 @@ class AccessEntry(StateEntry, frozen=True, kw_only=True):
     signing_key: bytes
     member: str
     purpose: str
+    # The id of a consent, or ``BY_TREATMENT`` or ``BY_CLAIM`` of ``caretrace.protocol.treatment``.
     consent: bytes | None
     study: bytes | None
     until_ms: int
     height: int
     served_height: int | None
     received_height: int | None
+    # The id of a break-glass access.
     case: bytes | None
 
 

@@ -1,4 +1,8 @@
-"""A study's export list. It is the same for all versions of the study, and a place in it permits nothing."""
+"""A study's export list. It is the same for all versions of the study, and a place in it permits nothing.
+
+The list numbers the patients who may take part, so that a transaction can name one by their *place*. A patient gets one
+from a consent to take part (``consent``), or when their hospital admits them (``study_export``). Nobody leaves it.
+"""
 
 from caretrace.protocol.declaring import Key, StateReader, Table, Writes
 from node.ledger.contracts.entries import StateEntry

@@ -9,6 +9,8 @@ from caretrace.protocol.own_log import LogSealed, SealLog
 from node.ledger.contracts.rule import ContractError, ExecutionContext, StateChanges, rule
 from node.ledger.contracts.signers import acting_member
 
+# A node sends one checkpoint in each hour (``node.hospital.access_log.checkpoints``). This is less than an hour, so
+# that a late one need not delay all that follow.
 PAUSE_MS = 50 * 60 * 1000
 
 

@@ -340,6 +340,7 @@ def _check_change(change: Change, state: StateReader, parameters: Parameters) ->
     if isinstance(change, Reappoint):
         _check_reappointment(change, member, state)
         return
+    # What is left may take a validator away: a new role, a removal or a succession.
     if isinstance(change, SetRole):
         _check_role(change, member, state)
     if "validator" in member.roles:
@@ -367,6 +368,7 @@ def _present_member(name: str, state: StateReader) -> MemberEntry:
     return member
 
 
+# A *card* is what a joining hospital states about itself: its name, its public keys and its addresses.
 def _check_new_member(card: Admit, state: StateReader) -> None:
     if MEMBERS.get(state, card.name) is not None:
         raise ContractError("member.name_used", "change.name")
@@ -625,6 +627,7 @@ def _check_not_awaited(keys: dict[KeyKind, bytes], time_ms: int, state: StateRea
 
 
 REKEY_PAUSE_MS = 24 * 3600 * 1000
+# Officers whom the members have appointed begin after this time, unless the present ones object by ``SetOfficers``.
 OBJECTION_MS = 7 * 24 * 3600 * 1000
 
 
@@ -648,6 +651,7 @@ def _change_officers(context: ExecutionContext, member: MemberEntry, state: Stat
         raise ContractError("officers.not_signed", "signers")
     if entry.next is None and wanted == entry.officers:
         raise ContractError("officers.same", "officers")
+    # The pause does not hold for an objection to appointed officers (``next``), nor for officers that a vote appointed.
     if entry.next is None and not entry.by_vote and context.time_ms < entry.since_ms + REKEY_PAUSE_MS:
         raise ContractError("member.keys_too_soon")
     after = SigningOfficersEntry(officers=wanted, since_ms=context.time_ms, by_vote=False, next=None, next_ms=0)

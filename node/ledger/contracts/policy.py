@@ -1,6 +1,18 @@
 """Decides whether a patient's consents permit something, and by which provision (docs/spec/contracts/decision.md).
 
 The decision reads no state. ``node.ledger.contracts.access_decisions`` finds the consents for it.
+
+A consent is a tree of *provisions*, each of which permits or denies (``consent`` explains grants and exclusions). A
+record is decided twice. The ledger knows only its public description. A *holder*, a member that has the record, knows
+more ``RecordFacts`` and decides again, never less strictly.
+
+* A *label* is a sensitive topic or a level of confidentiality. The ledger knows it only by *tags*, which are keyed for
+  each patient. A *mark* is a special tag that says under which hospital's key the others were made.
+* An *aspect* is one of a record's categories together with one of its labels. A denial of any aspect denies the record.
+* A declared treatment arrives as a grant with the id ``BY_TREATMENT``. ``BY_CLAIM`` is the id for a legal claim.
+
+``evaluate_consents`` and ``decide_emergency`` are ledger rules: their results change only with a protocol version.
+``decide_as_holder``, ``PolicyRequest.at_holder`` and the explanations at the end are not.
 """
 
 from collections.abc import Container, Iterable, Sequence
@@ -85,6 +97,7 @@ class CategoryLabelMask:
         self._marks = facts.marks
         width = len(labels) or 1
         count = width * len(self.categories)
+        # The bit of an aspect is ``width * category's position + label's position``. The highest bit is ``whole``.
         self.whole = 1 << count
         self.all = (2 << count) - 1
         self._of_category = {category: self.whole}
@@ -129,16 +142,32 @@ def _any(bits: dict[K, int], names: Iterable[K]) -> int:
 # of that second decision counts.
 
 
+# The provision that decides in one consent: its depth, its effect, its path, and the last second for which it holds.
 _Found = tuple[int, str, tuple[int, ...], int | None]
+# The same for any provision that matches, and the bits of its aspects. The depth is negative, so the deepest sorts
+# first.
 _Matching = tuple[int, str, tuple[int, ...], int | None, int]
 # The deepest provision decides. At equal depth, a denial wins ("deny" is before "permit" in the alphabet), and then the
 # first provision.
 _PRECEDENCE = itemgetter(0, 1, 2)
+# Why a request is permitted:
+# * own: the patient reads, or a delegate in their place.
+# * emergency: it is a break-glass access, and no exclusion for emergencies denies it.
+# * granted: a grant, a treatment or a legal claim permits it.
+# Why it is refused:
+# * excluded: an exclusion denies it.
+# * narrowed: a denial inside a grant leaves it out.
+# * excepted: such a denial also binds a treatment. Only ``standing_denials`` gives this reason.
+# * hidden: a delegate has granted it, but may not see the record themselves.
+# * spent: the practitioner has reached the limits of the grant.
+# * uncovered: no provision matches.
 Reason = Literal["own", "emergency", "granted", "excluded", "narrowed", "excepted", "hidden", "spent", "uncovered"]
+# An explanation names at most this many grants that do not cover a request.
 NAMED_MAX = 3
 DAY_MAX = 9999_12_31
 UNDATED = (0, DAY_MAX)
 
+# By the results of ``first_unmatched_criterion``. "kind" stands for none: the root matches, but not for all aspects.
 _DIFFERENCES = {
     "period": "is not in force at this time",
     "actor": "is for others",
@@ -287,7 +316,9 @@ def evaluate_consents(
     without limits is chosen, so that no use is wasted; otherwise the first.
     """
     granted: PolicyDecision | None = None
+    # No grant without limits has permitted the request yet.
     is_limited = True
+    # A grant has denied the request, so the treatment, which comes last, must not permit it.
     is_narrowed = False
     refused = UNCOVERED
     for consent, entry in consents:
@@ -399,6 +430,7 @@ def _strictest(root: Provision, request: PolicyRequest, aspects: CategoryLabelMa
     matching.sort(key=_PRECEDENCE)
     permit = None
     end_s = None
+    # The aspects that no provision has decided yet. The first match in this order decides each.
     left = aspects.all
     for each in matching:
         _, effect, path, its_end_s, bits = each
@@ -424,6 +456,8 @@ def _match(
     """Add the provisions that match, including all above them, and the aspects to which they apply."""
     bits &= aspects.named_by(provision)
     if provision.days.start is not None or provision.days.end is not None:
+        # For the record as a whole, a permit matches if the days are possible, and a denial only if they are certain.
+        # For the other aspects it is the reverse, which is stricter.
         is_permit = provision.effect == "permit"
         if not _is_of_days(provision, request.days, certainly=not is_permit):
             bits &= ~aspects.whole
@@ -438,8 +472,8 @@ def _match(
 
 
 def _deciding(provision: Provision, request: PolicyRequest) -> _Found | None:
-    # For each aspect, keep the deepest match with its effect, path and earliest end. At equal depth, keep the first
-    # denial, or else the first.
+    # This decides a request without aspects. Keep the deepest match with its effect, path and earliest end. At equal
+    # depth, keep the first denial, or else the first.
     if first_unmatched_criterion(provision, request):
         return None
     best: _Found = (0, provision.effect, (), provision.period.end)

@@ -176,6 +176,7 @@ def commission(context: ExecutionContext, state: StateReader) -> StateChanges:
     stock = _new_holding(arguments.holder, series, runs, context)
     writes = LOTS.put(entry, lot) | SERIES.put(made, series) | HOLDINGS.put(stock, holding)
     if context.version > 0:
+        # A lot from protocol version 0 has no count of its series (None), and never gets one.
         others = LOT_SERIES.get(state, lot) if LOTS.get(state, lot) else 0
         writes |= {} if others is None else LOT_SERIES.put(others + 1, lot)
     event = UnitsCommissioned(series, holding, member.name, arguments.gtin, arguments.lot, arguments.count)
@@ -238,10 +239,12 @@ def uncommission(context: ExecutionContext, state: StateReader) -> StateChanges:
 
 REPORT_DAYS = 30
 """A unit that was dispensed while its holder was offline can be reported for this long."""
+# A reported time may be this far ahead of the block's.
 CLOCK_AHEAD_S = 300
 UNDO_DAYS = 10
 """Pharmacies in the European Union may undo either for this long (Delegated Regulation (EU) 2016/161, article 13)."""
 _UNDO_MS = UNDO_DAYS * 24 * 3600 * 1000
+# The most dispensed units that one transaction restores. Each has its own entry in the state.
 _DISPENSED_MAX = 512
 
 
@@ -722,6 +725,8 @@ def report_scan(context: ExecutionContext, state: StateReader) -> StateChanges:
     draft = StateOverlay(state)
     events: tuple[UnitScanned | UnitsQuarantined, ...] = (UnitScanned(arguments.series, arguments.number, seen.member),)
     is_ended = holds(series.ended, arguments.number)
+    # Two packs seem to have one serial number: the unit should no longer exist, or two reports contradict each other.
+    # The scan of a dispensed unit is only recorded.
     is_double = is_ended or (entry.dispensed is None and _contradict(entry.seen, seen, since_ms, state))
     if is_double and not holds(series.quarantined, arguments.number):
         runs = (Run(arguments.number, 1),)
@@ -984,6 +989,7 @@ def _reached(start: bytes, neighbours: Callable[[bytes], Iterable[bytes]]) -> li
 # be taken out.
 
 
+# Containers nest at most this deep.
 DEPTH_MAX = 8
 
 

@@ -1,4 +1,20 @@
-"""Reads the current protocol version and the next upgrade from the state, so that every node gets the same result."""
+"""Reads the current protocol version and the next upgrade from the state, so that every node gets the same result.
+
+A protocol version names the rules that a block follows. All nodes must find the same one for each block, or the ledger
+forks (docs/spec/upgrades.md).
+
+* An upgrade is stored as a GS1 company prefix that belongs to no company: ``99``, the version, and the starting time.
+  The members vote on it as on any prefix (``AssignPrefix``), because every release can read, count and carry out that
+  proposal. ``caretrace.protocol.members.Upgrade`` converts between the two forms.
+* No version is skipped. An upgrade counts only if it was accepted before its starting time.
+* ``FORM`` is the newest version that changed the form of receipts and proofs. Headers of later versions still state
+  ``FORM``, so that older programs can verify their receipts.
+* The exception is the first block of such a version, the *fence*. It is empty, and states the real version. A node that
+  does not know this version stops there.
+
+Example: version 6 is in force, and 7 is scheduled for noon. Headers state 3 until noon. The first block from noon on is
+empty and states 7. The blocks after it state 3 again, and follow the rules of version 7.
+"""
 
 from caretrace.protocol.declaring import Key, StateReader, Table, Writes
 from caretrace.protocol.members import AssignPrefix, Upgrade, upgrade_of
@@ -45,8 +61,8 @@ def version_at(state: StateReader, time_ms: int) -> int:
 def header_version(state: StateReader, time_ms: int) -> int:
     """Return the version that the next block's header states. Verifiers reject a version that they do not know.
 
-    So only the first block of a version above ``FORM`` states it: the fence. It is empty, so no receipt shows it. An
-    older node must pass it, and stops there. Without it, a node that catches up would only find another result.
+    So only the first block of a version above ``FORM`` states it: the fence. It is empty, so no receipt shows it. No
+    node can skip it, so an older one stops there. Without it, a node that catches up would only find another result.
     """
     version = version_at(state, time_ms)
     return version if version > version_in_force(state) else min(version, FORM)
@@ -84,6 +100,8 @@ def protocol_version_writes(state: StateReader, version: int, height: int) -> Wr
         prefixes = COMPANY_PREFIXES.get(state)
         kept = tuple(each for each in prefixes if not _has_served(upgrade_of(each.prefix), version))
         writes |= COMPANY_PREFIXES.put(kept or None)
+        # From version 3 on, the members vote on who treats patients. All present members begin as treating, so that no
+        # hospital loses break-glass access by the upgrade.
         if version == 3:
             writes |= all_members_treating_writes(MEMBER_NAMES.get(state))
     return writes

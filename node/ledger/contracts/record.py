@@ -129,6 +129,7 @@ from node.ledger.contracts.signers import (
 # The ledger has a short public description of each record, never its content.
 
 
+# The mean Gregorian year: 365.2425 days.
 YEAR_SECONDS = 31_556_952
 HOLDERS_MAX = 16
 
@@ -296,6 +297,7 @@ def add_record_holder(context: ExecutionContext, state: StateReader) -> StateCha
     record = require_record(state, arguments.record)
     holders = _check_not_erased(state, arguments.record, record)
     kept = (holder for holder in holder_entries_of(state, holders, context.payer) if holder.destroyed_ms is None)
+    # The member's earlier entry: one with a key, which may be a predecessor's, or else its own for a destroyed copy.
     before = next(kept, None) or next((holder for holder in holders.holders if holder.member == context.payer), None)
     is_taken_back = context.payer in members_with_revoked_copy(state, arguments.record, holders)
     if before and before.destroyed_ms is None and not is_taken_back:
@@ -382,6 +384,7 @@ def is_copy_permitted(
     ).is_permitted:
         return False
     # A member that may not read a record may not have a copy either. Version 0 does not check this.
+    # ``facts`` are given only by a holder, which applies the check in every version.
     if facts:
         readings = reading.at_holder(facts)
     elif version:
@@ -706,6 +709,7 @@ def confirm_key_destroyed(context: ExecutionContext, state: StateReader) -> Stat
     due = [member for member in own if is_erasure_pending(state, arguments.record, member)]
     # After a merger, a member may have to erase one copy, and keep the original or another copy.
     answering = due if due and holders.requested_ms is None else own
+    # Without a request for erasure, only a copy may be destroyed, never the original.
     if holders.requested_ms is None and (context.version < 3 or record.custodian in answering):
         raise ContractError("record.not_to_erase", "record")
     gone = [Holder(member, destroyed_ms=context.time_ms, transaction=context.tx_id) for member in answering]

@@ -69,7 +69,7 @@ class AccessDecisionCache(Generic[T]):
     ) -> T:
         """Return what ``decide_alone`` has returned for a record of the same class, or else call it.
 
-        Pass all else that it depends on: the holder's ``facts`` facts, the ``other_charts`` whose rules it applies, and
+        Pass all else that it depends on: the holder's ``facts``, the ``other_charts`` whose rules it applies, and
         any ``other_facts``.
         """
         charts = (self._patient, *other_charts)
@@ -108,6 +108,7 @@ class AccessDecisionCache(Generic[T]):
                 return None
             is_dated |= bool(criteria.day_cuts)
         kinds = KINDS.get(state, record)
+        # Years tell records apart only if a rule names days. ``kinds`` is None if the record's entry says everything.
         stated = (entry.year, kinds) if is_dated else kinds and (kinds.categories, kinds.labels)
         return entry.custodian, entry.category, entry.tags, stated, facts and self.tested_part(facts, charts[1:])
 
@@ -118,6 +119,7 @@ class AccessDecisionCache(Generic[T]):
         for criteria in map(self._criteria_of, (self._patient, *other_charts)):
             if criteria is None:
                 return facts
+            # A day counts only by the interval between two cuts into which it falls.
             periods += [bisect_right(criteria.day_cuts, day) for day in facts.days] if criteria.day_cuts else []
             named.update(criteria.records.intersection(facts.together) if criteria.records else ())
         return replace(facts, days=(0, 0), together=tuple(sorted(named))), bool(facts.together), *periods

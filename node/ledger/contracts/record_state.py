@@ -1,4 +1,15 @@
-"""What rules look up about a record: its versions, its categories and labels, and the members that hold it."""
+"""What rules look up about a record: its versions, its categories and labels, and the members that hold it.
+
+The header of ``record`` explains the terms. A holder's entry stays when its copy ends. Its fields, and those of the
+record's ``HoldersEntry``, give its state:
+
+| state | how it is stored |
+|---|---|
+| erasure requested | ``requested_ms`` is set. The record is among the pending erasures of each holder with a key |
+| taken back | ``requested_ms`` is not set, but the record is among this holder's pending erasures |
+| retained | ``basis`` names the law by which the holder keeps it, until ``until_s`` |
+| destroyed | ``destroyed_ms`` is set |
+"""
 
 from collections.abc import Iterable
 from functools import lru_cache
@@ -129,6 +140,7 @@ def facts_from_classification(kinds: Kinds) -> RecordFacts:
     day is the first on which it can end. A rule about some days of a year is not applied here. The custodian knows the
     days, and applies it.
     """
+    # A day is a number such as 20261103. So 1231 is 31 December, and 101 is 1 January. The year 0 means unknown.
     first = kinds.first_year * 10_000 + 1231 if kinds.first_year else 0
     last = kinds.last_year * 10_000 + 101 if kinds.last_year else DAY_MAX
     return RecordFacts(categories=kinds.categories, labels=kinds.labels, days=(first, last))
@@ -230,6 +242,7 @@ def members_with_revoked_copy(state: StateReader, record: bytes, holders: Holder
 def _taken_back(state: StateReader, record: bytes, holders: HoldersEntry) -> tuple[Holder, ...]:
     if holders.requested_ms is not None:
         return ()
+    # The first holder is the custodian, whose original cannot be taken back.
     return tuple(holder for holder in holders.holders[1:] if is_erasure_pending(state, record, holder.member))
 
 

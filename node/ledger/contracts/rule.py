@@ -1,4 +1,13 @@
-"""What a rule is: its input, its result, how it refuses a transaction, and how ``@rule`` declares it."""
+"""What a rule is: its input, its result, how it refuses a transaction, and how ``@rule`` declares it.
+
+A rule is a function of an ``ExecutionContext`` and the state. It returns ``StateChanges``, or raises ``ContractError``.
+It never writes by itself, so a refused transaction leaves none of its writes. Every node runs it, also when it executes
+old blocks again. So its result may change only behind a test of ``context.version``.
+
+The *payer* is the member whose quota a transaction uses. An *urgent* transaction, such as a revocation, comes first in
+its block. ``node.ledger.execution`` uses the other fields of ``ContractRule`` to choose and limit a block's
+transactions.
+"""
 
 from collections.abc import Callable, Mapping
 from typing import Any

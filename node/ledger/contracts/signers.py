@@ -1,4 +1,14 @@
-"""Who signs a transaction, and for whom they may act. Every rule checks this first."""
+"""Who signs a transaction, and for whom they may act. Every rule checks this first.
+
+A signer is a public key. It belongs to one of these:
+
+* A member's *service key*, with which its node signs (``acting_member``).
+* A member's *officers*, who sign its proposals, votes and changes of keys (``member_signed_by_officers``).
+* A person (``signing_person``), who may act for a patient as a delegate or guardian (``acting_patient``).
+
+The *payer* is the member whose quota the transaction uses. A member without roles has been removed. The header of
+``people`` explains kept keys, unclaimed patients, guardians and the parties of a key recovery.
+"""
 
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -314,6 +324,7 @@ def _require_officers(context: ExecutionContext, member: MemberEntry, state: Sta
 class DelegationEntry(StateEntry, frozen=True, kw_only=True):
     """What a person may do for a patient, until which second, and when this was ended early."""
 
+    # "read" reads as the patient, "consent" grants, excludes and ends either, and "care-team" changes care teams.
     scopes: tuple[str, ...]
     until_s: int
     time_ms: int
@@ -370,6 +381,8 @@ def may_act_for_patient(state: StateReader, patient: bytes, delegate: bytes, sco
     )
 
 
+# A patient *activates* a chart that a hospital registered for them without a key. Their own DID, the *account*, then
+# becomes its guardian (``node.ledger.views.activations``). ``node/web/js/account.js`` has the same number.
 ACTIVATION_END_S = 7_258_162_861
 """2200-01-01T12:21:01Z. A guardianship with this end stands for an activation by letter. No ledger rule uses this."""
 
@@ -380,6 +393,7 @@ def was_activated_by(state: StateReader, chart: bytes, account: bytes) -> bool:
     if delegation is None or delegation.until_s != ACTIVATION_END_S:
         return False
     attested_by = GUARDIANS.get(state, chart, account) or FORMER_GUARDIANS.get(state, chart, account)
+    # One hospital attests an activation alone, and is then stored as both attesting members.
     return len({*attested_by}) == 1
 
 
@@ -425,6 +439,7 @@ def acting_patient(
 
 # --- Pending key recoveries -------------------------------------------------------------------------------------------
 
+# A recovery that is not finished this long after its start ends by itself.
 RECOVERY_LIFETIME_MS = 30 * 24 * 3600 * 1000
 
 

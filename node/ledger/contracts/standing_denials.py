@@ -2,6 +2,14 @@
 
 The ledger applies an exception only to its grant's readers, and only while the grant lasts. Record holders also apply
 it to those readers' colleagues, and after the grant has ended. No ledger rule uses this.
+
+A *standing denial* is an outermost denial in a grant that concerns reads for treatment. It is turned into the root of
+an exclusion: with the records that its parents name, and for the hospitals of the grant's readers. Nothing stores it.
+It is derived from the patient's consents each time. The patient *lifts* it after the grant has ended, by making exactly
+that exclusion and ending it again.
+
+Example: Pia lets Ben of south read everything except mental health, and later revokes that. South then declares a
+treatment. Its clinicians may read her chart, but no record about mental health, until she lifts the denial.
 """
 
 import sys
@@ -33,6 +41,7 @@ from node.ledger.contracts.signers import was_activated_by
 from node.ledger.contracts.treatment import TREATMENT_GROUND, TREATMENT_PURPOSE
 
 _PURPOSES = frozenset((TREATMENT_PURPOSE, *purposes_above(TREATMENT_PURPOSE)))
+# The scope above a grant's root: all reads for treatment, of any record, at any hospital.
 _EVERYTHING = Provision(effect="deny", actions=("read",), purposes=(TREATMENT_PURPOSE,))
 
 
@@ -79,6 +88,8 @@ def _all_denials(state: StateReader, patient: bytes) -> Iterator[tuple[StandingD
     person = PEOPLE.get(state, patient)
     if not isinstance(person, Patient) or TREATMENT_GROUND.get(state) is None:
         return
+    # When the newest ended exclusion with each provision was made. The loop goes from new to old, so it meets such an
+    # exclusion before the grant that it lifts.
     lifted_ms = dict[Provision, int]()
     consent = person.newest_consent
     while consent and (entry := CONSENTS.get(state, consent)):
@@ -131,6 +142,8 @@ def _exceptions_in(
         days=above.days if provision.days == ALWAYS else provision.days,
     )
     inherits_actors = applies_to_every_actor(provision)
+    # A permit only narrows the scope for the provisions below it. A denial that names nobody gives one standing denial
+    # for each hospital of the readers above it. Any other denial counts for those whom it names, or else for everybody.
     if provision.effect == "permit" or (not path and _only_groups_permits(provision)):
         members = above.members if inherits_actors else _hospitals_named(state, grant, provision)
         for place, child in enumerate(provision.provisions, start=1):
@@ -163,6 +176,7 @@ def _hospitals_named(state: StateReader, grant: ConsentEntry, provision: Provisi
         if person := PEOPLE.get(state, did):
             members.add(person.member)
         if (move := MOVES.get(state, did)) and grant.time_ms <= move.time_ms:
+            # The state has only the last move, so the hospital at the time of the grant may be unknown.
             if move.number > 1:
                 return ()
             members.add(move.before)

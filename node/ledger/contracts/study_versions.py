@@ -1,4 +1,10 @@
-"""How a study's versions follow each other, and which choices of patients carry over to an amendment."""
+"""How a study's versions follow each other, and which choices of patients carry over to an amendment.
+
+A version is either a *registration* or an *amendment*. A registration replaces the study's entry at once, and no
+earlier rule or consent counts for it. An amendment is pending until an ethics board approves it. Then rules that name
+no study still count. So do consents to take part, unless the amendment *asks again*: because it says so, because it
+``asks_for_more``, or because another member leads it (docs/spec/contracts/research.md, Consents and amendments).
+"""
 
 from msgspec.structs import replace
 
@@ -47,6 +53,7 @@ def asks_for_more(new: AmendStudy, terms: StudyTerms, plan: Plan) -> bool:
     return not (
         new.terms.permission == terms.permission
         and set(new.terms.diseases) <= set(terms.diseases)
+        # A modifier is a restriction that the study accepts, such as non-commercial use. So fewer of them ask for more.
         and set(new.terms.modifiers) >= set(terms.modifiers)
         and set(new.terms.categories) <= set(terms.categories)
         and new.plan.names <= plan.names

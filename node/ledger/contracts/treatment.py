@@ -31,6 +31,7 @@ from node.ledger.contracts.signers import acting_member, active_member_or_succes
 # From protocol version 3 on, the members vote on who treats. A later observer has no entry until that vote.
 
 
+# Without an entry, a hospital's break-glass accesses need a second hospital. With False, it has none (``emergency``).
 TREATING = Table(Key("treating").by_name("member"), bool, "Whether a member treats patients, once that is decided")
 
 
@@ -127,6 +128,7 @@ def load_unexpired_treatment(state: StateReader, patient: bytes, member: str, ti
     """Return a member's treatment of a patient if it permits reads now, or will when it begins."""
     since = TREATMENT_GROUND.get(state)
     entry = None if since is None else TREATMENTS.get(state, patient, member)
+    # A treatment from before ``since`` ended when the members last switched treatments off.
     if since is None or entry is None or entry.height < since or entry.end_s < time_s:
         return None
     acting = active_member_or_successor(member, state)
