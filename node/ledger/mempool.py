@@ -1,4 +1,16 @@
-"""Pending transactions: verified, without duplicates, limited, and shared fairly between paying members."""
+"""Pending transactions: verified, without duplicates, limited, and shared fairly between paying members.
+
+The *payer* is the member whose quota a transaction uses. Each payer has four queues:
+
+| queue | transactions |
+|---|---|
+| urgent | those whose method is ``urgent``, such as revocations |
+| emergencies | those that open a break-glass access, agree to one, or read in one |
+| reads | during a backlog only: permitted requests to read, and releases of keys by custodians |
+| others | all other ones, which are called *ordinary* |
+
+A block takes all urgent transactions first. Then the payers take turns, each with its queues in this order.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Iterable
@@ -8,14 +20,15 @@ from caretrace.protocol.transaction import Transaction
 
 TRANSACTIONS_MAX = 20_000
 BYTES_MAX = 32 << 20
-# Each member has this share of the pool for itself, once each for urgent transactions, emergencies, reads and ordinary
-# transactions. So no member can fill the pool and block a revocation, an emergency, or another member's transactions.
+# The pool's size divided by this is reserved for each queue of each member: 8 transactions by default, even if the pool
+# is full. So no member can fill the pool and block a revocation, an emergency, or another member's transactions.
 RESERVED_PARTS = 2_500
 DROPPED_REMEMBERED_MAX = 10_000
 # With this many transactions pending, those for which a reader waits go first. With fewer, all keep their order.
 BACKLOG_MIN = 200
 # A person has few requests pending. A signer with this many is automated, and its further requests are bulk work.
 REQUESTS_AHEAD_MAX = 8
+# A reader waits for these: the release of a record's key, and of a patient's label key.
 _CUSTODIANS_ACTIONS = frozenset({"serve", "release-labels"})
 
 

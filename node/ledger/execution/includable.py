@@ -73,7 +73,9 @@ from node.ledger.execution.transition import LedgerForBlockCheck
 # ``decode_includable_transaction`` checks what needs no state. ``TransactionRelay`` then calls the other checks. This
 # guarantees nothing: each block is checked again.
 
+# One step of the path in a decoder's message, such as ``[4]``.
 _STEP = re.compile(r"\[(\d+|\.\.\.)\]")
+# The wrong field, for the decoding errors whose code already tells it.
 _FIELDS = {"tx.version": "version", "tx.method_unknown": "method", "tx.signers": "signers"}
 
 
@@ -332,6 +334,7 @@ def _field_name(value_type: Any, message: str) -> str:
 # --- Inclusion: may a block contain it? -------------------------------------------------------------------------------
 # The primary and its backups use the same definition.
 
+# These refusals pass with time, or with more room. So the transaction stays pending for a later block.
 _WAITS = frozenset(
     {
         "tx.too_far_future",
@@ -448,6 +451,8 @@ def check_block(
     if header.tx_count != len(leaves) or header.tx_root != list_tree.root(leaves):
         raise BlockInvalidError("the header's tx_root or tx_count does not match the transactions")
     is_early = header.time_ms < parent.head.header.time_ms + genesis.parameters.idle_block_s * 1000
+    # Two kinds of block must be empty: the first after a reopening, and the fence of a protocol version
+    # (``node.ledger.contracts.protocol``). Any other one may be empty only after a pause, or directly after a fence.
     if parent.reopenings:
         if leaves:
             raise BlockInvalidError("the block that applies a recovery must contain no transactions")
@@ -517,6 +522,8 @@ def select_transactions(
         if len(included) >= genesis.parameters.block_tx_max:
             left += ordered[place:]
             break
+        # ``size`` keeps the block quick. Each payer still gets one ordinary transaction in, so that none waits for
+        # ever.
         is_cut = len(included) >= size and transaction.body.payer in served and is_ordinary(transaction)
         if is_cut or (made and _comes_too_early(transaction, made, parent)):
             left.append(transaction)
@@ -592,6 +599,7 @@ class _Room:
         return screen
 
     def was_due(self, transaction: Transaction) -> bool:
+        # Payers take turns (``Mempool.in_fair_order``), so a fair block gives another one at most one transaction more.
         had_fewer_turns = self._most_turns > self._turns[transaction.body.payer] + 1
         if self._is_full and not had_fewer_turns:
             return False  # True for nearly all transactions under full load, and needs no state lookup.

@@ -204,6 +204,9 @@ class DenialCounts:
             return events
         told = events[0]
         assert isinstance(told, _Refusing), "these have refusals"
+        # ``room`` is how many of these refusals are within all limits. ``doubled`` is the new count if it is beyond a
+        # limit and has reached a further power of two, and else 0. With a limit of 32, that is at 64, 128, 256 and so
+        # on.
         room = count
         doubled = 0
         for key, most in _keys(transaction, told.patient, self._state, self._parameters):
@@ -217,6 +220,8 @@ class DenialCounts:
         if self._version < 3 or room == count:
             return events
         often = (AccessDeniedOften(told.patient, doubled),) if doubled else ()
+        # ``told`` is the event that puts the refusals into the patient's trail. A refused transaction keeps only the
+        # ``lines`` of it that the trail may still get.
         if code == "ok":
             return told, *often, *events[1:]
         lines = room + len(often)

@@ -1,4 +1,14 @@
-"""Executes a block on its parent: each transaction atomically, by its rule (docs/spec/block.md, Execution)."""
+"""Executes a block on its parent: each transaction atomically, by its rule (docs/spec/block.md, Execution).
+
+This is a ledger rule: every node must get the same bytes. The order of a block's work is:
+
+1. Write the protocol version, and carry out pending reopenings (the members' signed restarts of a stuck ledger).
+2. Execute the transactions in order. Each gives an *outcome*: "ok" or a refusal's code, with events.
+3. Write the heads of the patients' trails, and the counts of refused reads.
+4. Remember the transactions' ids in *seen* lists, against replays, and remove lists that have expired.
+
+Nothing is stored here. ``node.ledger.replication.chain`` commits the result once a quorum has certified it.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -110,6 +120,7 @@ class LedgerForBlockCheck(LedgerForExecution, Protocol):
 # because its result might differ from that of the others.
 
 
+# A block may remove this many more lists of seen ids than it adds. So a backlog shrinks, and the work stays bounded.
 SEEN_EXPIRED_PER_BLOCK = 16
 FIELD_CHARACTERS_MAX = 256
 
@@ -144,6 +155,8 @@ def execute_block(
     first.
     """
     overlay = StateOverlay(parent.state)
+    # A header may state an older version than it follows (``node.ledger.contracts.protocol``). The state has the real
+    # one.
     version = max(header.version, version_in_force(overlay))
     overlay.apply(protocol_version_writes(overlay, version, header.height))
     for reopening in parent.reopenings:
