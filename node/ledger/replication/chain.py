@@ -2,6 +2,9 @@
 
 The driver and catching up both use it, so there is only one way to check and commit a block. One task calls everything
 here, without awaiting, so that nothing can change the head between executing and committing.
+
+A *reopening* (in fields and messages: ``recovery``) is the members' signed restart of a stuck ledger. It ends the
+*epoch*, the period of one validator set, at a named block (docs/spec/epochs.md).
 """
 
 import logging
@@ -167,6 +170,7 @@ class Blockchain:
             raise ProgramTooOldError(version, self.releases.get(version))
         return version
 
+    # A custodian uses this to respect revocations that are still pending. Nothing is stored.
     def simulate_block(self, waiting: Sequence[Transaction], time_ms: int) -> StateReader:
         """Simulate the state after a block of this time with these pending transactions."""
         included = select_transactions(waiting, self.ledger, self.genesis, time_ms).included

@@ -59,6 +59,7 @@ log = logging.getLogger("caretrace.replication")
 # --- Drafting a block -------------------------------------------------------------------------------------------------
 
 
+# Within ``BUSY_MS`` after a commit, the next draft waits until ``HOLD_MS`` after that commit, unless it would be full.
 HOLD_MS = 10
 BUSY_MS = 60
 # With this many transactions in a block and behind it, several clients are active (a "crowd"). The next block then
@@ -66,6 +67,7 @@ BUSY_MS = 60
 # one chart do not count.
 CROWD_TRANSACTIONS = 8
 CROWD_HOLD_MS_MAX = 100
+# An empty block may be this late before the other validators begin to wait for the primary.
 IDLE_PATIENCE_MS = 10_000
 # From a draft to its commit. Urgent transactions wait for the block in flight, and the timeout is four times the usual
 # time.
@@ -94,6 +96,7 @@ class BlockProposer:
         self._wanted: DraftBlock | None = None
         self.last_commit_ms = 0
         self._quiet_since_ms: int | None = None
+        # No draft is tried before this time, after one that could include nothing.
         self._fruitless_until_ms = 0
         self._crowded_until_ms = 0
         self._pace = AdaptiveBatchSize(BLOCK_TARGET_MS, BLOCK_TRANSACTIONS_MIN, chain.genesis.parameters.block_tx_max)
@@ -324,6 +327,7 @@ def decode_bodies(data: bytes) -> tuple[bytes, ...]:
 # --- Checking and executing it ----------------------------------------------------------------------------------------
 
 
+# The most proposed blocks that are kept for the height in flight.
 BLOCKS_MAX = 8
 
 
@@ -431,6 +435,7 @@ class InFlightBlockProcessor:
             age_ms = wall_ms - header.time_ms
             return f"its time is {age_ms} ms behind this node's clock: an outage has delayed it, or a clock is wrong"
         is_ahead = header.time_ms > wall_ms + parameters.clock_ahead_ms_max
+        # Block times must rise. So the earliest possible time is accepted, even if the parent's is ahead of this clock.
         if is_ahead and header.time_ms != self._chain.head.header.time_ms + 1:
             return f"its time is {header.time_ms - wall_ms} ms ahead of this node's clock"
         return None
@@ -503,6 +508,7 @@ class NodeSigner:
         return True
 
 
+# The first byte of an entry in the vote log: a record of the engine, or the envelope of a transaction.
 _RECORD = b"\x00"
 _BODY = b"\x01"
 
@@ -521,6 +527,7 @@ class StoredVotes:
     def on_disk(self, head: ChainHead) -> PersistedState:
         """Return the records that the engine starts with."""
         records = tuple(entry[1:] for entry in self._stored if entry[:1] == _RECORD)
+        # Only a log that is ahead of the ledger has a ``_log_height``. It is closed, but not lost.
         is_whole = self._vote_log is not None or self._log_height > 0
         # A log that was ahead stays closed until the node starts again, also for the engine of a later epoch.
         log_height = max(self._log_height, head.height + 1) if self._log_height else 0
@@ -589,7 +596,9 @@ class ConsensusCallbacks:
 EVENTS_MAX = 50_000
 # A message passes a queue, a writer, the multiplexer and the encryption, one task each, on its way to the socket.
 TURNS_TO_SEND = 8
+# A usual change of view ends within this time, so it does not count for ``is_outside_view``.
 VIEW_CHANGE_MS = 500
+# Messages of this size or more take the channel for blocks, so that votes do not queue behind them.
 BULK_BYTES_MIN = 8 * 1024
 VOTE_CHANNEL = "vote"
 BLOCK_CHANNEL = "block"
@@ -628,13 +637,14 @@ class ConsensusDriver:
         self._was_waiting = False
         self._waiting_since_ms = 0
         self._outside_from_ms: int | None = None
+        # Why the engine of this epoch has stopped voting; None if it has not. Operators see the text.
         self.halted: str | None = None
         self._effect_handlers = self._handlers_by_effect()
         self._new_hello_nonce: Callable[[], bytes] = bytes
         self._listeners: ConsensusCallbacks  # Set by ``listen``.
 
     async def run(self, new_hello_nonce: Callable[[], bytes]) -> None:
-        """Start the engine and step it until cancelled; ``new_start_nonce`` gives 16 fresh random bytes."""
+        """Start the engine and step it until cancelled; ``new_hello_nonce`` gives 16 fresh random bytes."""
         self._new_hello_nonce = new_hello_nonce
         async with trio.open_nursery() as nursery:
             self._nursery = nursery

@@ -1,6 +1,10 @@
 """The blocks below a node's lowest one: fetches them after a snapshot, and prunes them (docs/spec/snapshot.md).
 
 ``retention`` decides for both which blocks the node keeps.
+
+A *replaced* ledger is this node's earlier database, set aside when a snapshot took its place. A ledger in *quarantine*
+was set aside because it is damaged (``storage.replaced_ledgers``). A *whole copy* has all blocks from block 1 on, and
+``is_short`` says that the network has too few of them.
 """
 
 import logging
@@ -38,8 +42,11 @@ log = logging.getLogger("caretrace.history")
 # Spend at most a quarter of the time on history that nobody has requested.
 REST_PER_WORK = 3.0
 REST_S_MIN = 0.02
+# The pause after a round in which no source had the next block.
 NOBODY_HAS_IT_S = 5.0
+# After a reader has missed a block, the backfill does not rest for this long.
 HASTE_S = 10.0
+# Damaged ledgers are tried only after no other source has had the next block for this long.
 QUARANTINE_AFTER_S = 15.0
 LOG_EVERY_BLOCKS = 1000
 
@@ -129,6 +136,7 @@ class HistoryBackfill:
             await self._store(await trio.to_thread.run_sync(replaced.read, height), began)
         except HistoryMismatchError as error:
             log.warning("%s has an invalid block %d: %s", replaced.folder, ledger.history_from - 1, error)
+        # If the block was not stored, this source cannot supply it. Without the mark, the callers would loop for ever.
         if ledger.history_from > height:
             replaced.damaged.add(height)
 

@@ -140,6 +140,7 @@ class PeerVotingAndClockMonitor:
         except DecodeError as error:
             self._network.drop(peer, f"sent a malformed presence: {error}")
             return
+        # The peer has read its clock about halfway between the request and the response.
         self._ahead_ms[peer] = (asked_ms + self._wall_ms()) // 2 - response.time_ms
         if response.votes:
             self._followers.discard(peer)
@@ -513,6 +514,7 @@ class DuplicateNodeDetector:
         run = NodeProcessIdentity(run_id, host)
         before = self._runs.get(peer, [])
         self._runs[peer] = [*(each for each in before if each.id != run_id), run][-RUNS_MAX:]
+        # The last run in ``before`` is the present one. The same id again is only a reconnect.
         if all(each.id != run_id for each in before[:-1]):
             return ()
         if peer not in self.doubled:

@@ -122,6 +122,7 @@ class BlockRetention:
             return False
         if lowest > self._ledger.head.height or not self.is_expired(lowest):
             return True
+        # The block is older than this node wants to keep. Fetch it only to give the network another whole copy.
         return self.short_s >= REFILL_AFTER_S and self.has_room
 
     def may_remove_quarantine(self) -> bool:

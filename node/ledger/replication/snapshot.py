@@ -75,6 +75,7 @@ log = logging.getLogger("caretrace.snapshot")
 
 
 HELD_MAX = 2
+# A held snapshot is offered again for this long, even if newer blocks are committed.
 FRESH_S = 20.0
 # Longer than one response can take on the slowest network link.
 IDLE_S = 300.0
@@ -248,6 +249,7 @@ ROUNDS_WITHOUT_GAIN_MAX = 3
 ROUND_PAUSE_S = 1.0
 RETRY_AFTER_S = 30.0
 LOG_EVERY_PARTS = 512
+# Fetching this many entries of the state counts as much as executing one block (``cost_in_blocks``).
 ENTRIES_PER_BLOCK = 1000
 
 
@@ -436,6 +438,7 @@ class SnapshotFetcher:
             if not 0 < len(response) <= len(requested):
                 raise SnapshotVerificationError("the response has no parts, or more than requested")
             begun += response[0]
+            # A part that fills the response may have been cut off. Then ask for its rest, after its last key.
             if snapshot_chunk_size_bytes(response[0]) < PARTS_BYTES_MAX:
                 return (begun, *response[1:])
             if snapshot_chunk_size_bytes(begun) > PART_BYTES_MAX:

@@ -28,6 +28,7 @@ TURN_S = 3.0
 POLL_EVERY_S = 0.5
 LIFETIME_S = 60
 
+# Takes the expiry in seconds since 1970, the method and its arguments. Returns the transaction's id and its envelope.
 Sign = Callable[[int, str, Value], tuple[bytes, bytes]]
 
 log = logging.getLogger("caretrace.replication")
@@ -36,6 +37,8 @@ log = logging.getLogger("caretrace.replication")
 # --- A study's enrolment ----------------------------------------------------------------------------------------------
 
 
+# A *portion* matches one page of patients with a study (``node.ledger.contracts.study``). After this time without a new
+# submission, this node no longer counts on its earlier ones.
 PORTIONS_AGAIN_S = 5.0
 
 
@@ -83,6 +86,7 @@ class StudyEnrolmentSubmitter:
             self._seen = cursor
             self._progress_s = now_s
         study, submitted = self._submitted
+        # If this node is already submitting this enrolment, it continues without waiting for its turn.
         is_mine = study == cursor.study and cursor.page <= submitted and now_s < self._submitted_s + PORTIONS_AGAIN_S
         if not is_mine:
             due_s = self._progress_s + TURN_S * enrolment_submitter_rank(

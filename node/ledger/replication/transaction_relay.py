@@ -47,6 +47,8 @@ log = logging.getLogger("caretrace.replication")
 T = TypeVar("T")
 
 
+# ``OVERDUE_CHANNEL`` is for all that must not wait behind ordinary transactions: urgent ones, emergencies, reads that
+# have precedence, and those that are sent again. The receiver has a separate, short queue for it.
 CHANNEL = "transactions"
 OVERDUE_CHANNEL = "overdue"
 GOSSIP_EVERY_S = 3.0  # After this time, a client's pending transaction goes to all validators.
@@ -63,6 +65,7 @@ RECENT_LEAVES_MAX = 5_000
 # Bulk work is refused while more of this node's transactions are pending than were committed in this time: it would
 # wait longer than that.
 BULK_WAIT_MS_MAX = 2_000
+# Below this many pending transactions, bulk work such as an import is never refused.
 PENDING_ALWAYS_ALLOWED = 500
 # Any other refusal may come from a full mempool, a wrong clock, or a ledger that is still behind.
 _FINAL_REFUSALS = frozenset({"bytes.malformed", "signature.invalid", "tx.other_network", "tx.replayed"})
@@ -482,10 +485,13 @@ class TransactionRelay:
 # --- Transactions that the primary leaves out -------------------------------------------------------------------------
 
 
+# Only the transactions that are next for a block are watched. ``BLOCK_TRANSACTIONS_MIN`` of ``driver`` must not be
+# lower, or an honest primary would be blamed.
 WATCHED_MAX = 200
 # A busy primary has not verified yet what it was sent a moment ago. To send that again would only add to its work.
 GRACE_MS = 1_000
 SEND_EVERY_MS = 2_000
+# This node complains once a transaction was left out of this many blocks, and for ``PATIENCE_MS``.
 BLOCKS_MIN = 3
 PATIENCE_MS = 10_000
 # Stricter for urgent transactions: while a revocation is held back, records can still be read.

@@ -29,6 +29,8 @@ REOPENINGS_MAX = 16
 PARTS_BYTES_MAX = 1 << 20
 HISTORY_BYTES_MAX = 512 * 1024
 
+# Other releases use these names too, so they cannot change. ``transaction_relay`` handles transactions, ``driver``
+# bodies, ``catch_up`` heads and blocks, ``snapshot`` snapshots and history, and ``retention`` the days of history.
 TRANSACTIONS_TOPIC = "caretrace/transactions/1"
 HEADS_TOPIC = "caretrace/heads/1"
 BODIES_SERVICE = "bodies"
@@ -149,4 +151,5 @@ def encode_batches(envelopes: list[bytes]) -> list[bytes]:
 
 def snapshot_chunk_size_bytes(part: SnapshotChunk) -> int:
     """Return how much of a response the entries of a part use. If they use all of it, the part may have more."""
+    # 40 bytes cover the key's hash of 32 bytes and the encoding. Sender and receiver must compute the same size.
     return sum(40 + len(value) for _, value in part)
