@@ -128,7 +128,7 @@ class AccessHistory:
     """Collects the entries of a trail, oldest first, with the result of each request."""
 
     def __init__(self, state: StateReader, time_ms: int, unreachable: Mapping[str, str], *, is_folded: bool) -> None:
-        """Judge permits at this time; ``unreachable`` returns since when a custodian has not answered, or None."""
+        """Judge permits at this time. ``unreachable`` has the custodians that do not answer, each with since when."""
         self._state = state
         self._time_ms = time_ms
         self._unreachable = unreachable
@@ -155,6 +155,9 @@ class AccessHistory:
         """All entries, ordered by their last time."""
         return list(self._lines.values())
 
+    # The states beside those of a permit: "denied" is any refusal, "added-again" a record that is back after its
+    # erasure, "done" one of the actions in ``also``, "opened" a break-glass access, and "agreed" a second hospital's
+    # agreement to one. A review has its verdict.
     def _result(self, entry: TrailLine) -> "_Result":
         if entry.outcome != "ok":
             return _Result("denied")
@@ -195,6 +198,7 @@ def _result_of(state: StateReader, access: AccessEntry, time_ms: int, unreachabl
     assert record is not None, "a permit is for a record that exists"
     code = permit_refusal_code(state, access, record, time_ms)
     since = unreachable.get(latest_successor_or_self(record.custodian, state))
+    # The outage explains the missing read only if it began before the permit ended. Times in this form sort as text.
     is_why = since is not None and since <= format_time_ms(access.until_ms)
     return _Result("not-served" if code else "permitted", code or UNSET, since if since and is_why else UNSET)
 
@@ -499,6 +503,7 @@ class PractitionerChartRights:
             time_s=time_ms // 1000,
             version=version_in_force(state),
         )
+        # For a chart that a patient has activated, the choices of their own DID count too (``activations``).
         outdated = outdated_copies(state, patient, self._asked.time_s)
         self._consents = [each for each in applicable_consents(state, patient, self._asked) if each[0] not in outdated]
         self._consents += exclusions_of_account(state, patient, self._asked)
@@ -540,6 +545,7 @@ class PractitionerChartRights:
         vars(rest).pop("purposes", None)  # It is cached.
         return rest
 
+    # A consent from before the practitioner changed hospital no longer permits them by name.
     def _asked_under(self, entry: ConsentEntry) -> PolicyRequest:
         return self._asked.of_colleague() if entry.time_ms <= self._asked.asleep_until_ms else self._asked
 

@@ -2,6 +2,10 @@
 
 An activation is stored as a guardianship with a reserved end (docs/spec/identity.md, Activation by letter). So every
 node recognises it, also after a restore, and it needs no rule of its own.
+
+A hospital can register a *chart* for a patient without a key. With a letter from that hospital, the patient *activates*
+it: their own DID, the *account*, then acts for it. The ledger applies a consent only to its own chart. So the chart
+gets *copies* of the account's consents, which the account signs as its delegate.
 """
 
 from functools import partial
@@ -23,6 +27,7 @@ from node.ledger.contracts.signers import (
 )
 from node.ledger.views.rendering import walk_linked_list
 
+# A limit that no list reaches.
 _ALL = 1 << 40
 
 
@@ -70,6 +75,7 @@ def unexpired_grants(state: StateReader, chart: bytes, time_s: int) -> dict[byte
 
 def compare_consents(state: StateReader, chart: bytes, account: bytes, time_s: int) -> ConsentCopies:
     """Compare both charts' consents. A copy has its original's provision, and is ``dated``."""
+    # ``node/web/js/account.js`` recognises a copy in the same way, so change both.
     found = ConsentCopies([], [], [], {})
     in_force = dict[Provision, bytes]()
     revoked_ms = dict[Provision, int]()

@@ -51,6 +51,8 @@ def consent_status(state: StateReader, consent: bytes, entry: ConsentEntry, time
     if entry.is_exclusion or status != "active":
         return ConsentStatus(status, False, [])
     moved = grantees_paused_by_hospital_change(state, entry, time_s)
+    # Why each recipient cannot use the consent; empty if they can. ``DormantRecipient`` lists these codes. A new one
+    # also needs words in ``cli/consent_text.py`` and in ``node/web/words/sharing_*.js``.
     reasons = dict[str, str]()
     for provision in _naming_recipients(entry.provision):
         if applies_to_every_actor(provision):
@@ -98,12 +100,15 @@ def _study_reason(state: StateReader, consent: bytes, entry: ConsentEntry, study
     if entry.time_ms <= withdrawn_ms(state, study_id, entry.patient):
         return "withdrawn"
     takes_part = consent in participation_consents(state, study_id, study, entry.patient, time_s)
+    # The consent was given for an earlier version of the study.
     if not takes_part and entry.time_ms <= study_grant_cutoff_ms(state, study_id, study, entry.patient):
         return "new-version"
+    # A delegate gave it after the patient's withdrawal, which only the patient can undo.
     if not takes_part and may_override_withdrawal(state, study_id, study, consent):
         return "needs-patient"
     if code := study_data_refusal_code(state, study, time_s):
         return "study-closed" if code == "study.not_open" else "no-leader"
+    # It permits only single records, which this study does not get.
     if not takes_part and is_export_only(state, study_id, study, [entry]):
         return "export-only"
     return _practitioner_reason(state, consent, entry, study.researcher, time_s)

@@ -26,6 +26,8 @@ def find_copied_revocation(ledger: LedgerReader, copy: ConsentEntry, head_height
     account = account_of_consent(ledger.state, copy)
     if account is None or copy.dated is None or copy.ended_ms is None:
         return None
+    # The account's consents with the same provision that were revoked while the copy was in force. The time 0 includes
+    # expired ones.
     ended = [
         (each.ended_ms, consent)
         for consent, each in unexpired_grants(ledger.state, account, 0).items()
@@ -37,6 +39,7 @@ def find_copied_revocation(ledger: LedgerReader, copy: ConsentEntry, head_height
     found = CopiedDecision(
         consent=format_id("consent", original), actor=None, member=hospital_of(ledger.state, account)
     )
+    # Search only the stored blocks. If the revocation is older, the result has no actor.
     after = ledger.history_from + 1 if ledger.history_from > 1 else 0
     for height, index, time_ms, outcome in trail_outcomes(
         ledger, original, head_height, after=after, is_newest_first=True

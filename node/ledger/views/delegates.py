@@ -40,6 +40,7 @@ class RestrictedDelegate:
         # The exclusion says nothing about a linked DID's records, which may be about the same topic.
         if entry is None or entry.patient != self.patient or record in self.closed:
             return False
+        # "FAMRQT" is HL7's purpose of use "family requested".
         return decide_for_delegate(state, self.did, record, entry, "FAMRQT", self.time_s, facts).is_permitted
 
     def sees_rule(self, state: StateReader, consent: bytes) -> bool:
@@ -99,6 +100,8 @@ class DelegateViewer(LedgerViewer):
     def sees_entry(self, state: StateReader, outcome: Outcome) -> bool:
         """Tell whether the delegate may see an outcome that is about one record at most."""
         event = outcome.events[0]
+        # Research is hidden. Only the events of research rules and of encrypted withdrawals have ``left``: the studies
+        # that the patient leaves.
         if getattr(event, "study", None) or hasattr(event, "left"):
             return False
         if record := getattr(event, "record", None):

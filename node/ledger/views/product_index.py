@@ -29,6 +29,8 @@ RECALLED_LOTS = b"l"
 RECALLED_SERIES = b"c"
 QUARANTINED_SERIES = b"q"
 # These entries have no tag. In MessagePack, they begin with the number of their fields and the size of the first.
+# So these bytes depend on ``LotEntry`` (7 fields, first a GTIN of 14 digits) and ``SeriesEntry`` (9 fields, first an id
+# of 32 bytes). ``index`` needs them when it begins with the state, which stores only the hashes of its keys.
 _LOT_START = b"\x97\xae"
 _SERIES_START = b"\x99\xc4\x20"
 VALUE_STARTS = (_LOT_START, _SERIES_START)

@@ -28,7 +28,11 @@ from node.ledger.contracts.entries import (
 from node.ledger.contracts.members import EquivocationEvidenceEntry
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+# 9999-12-31T23:59:59Z.
 _LAST_S = 253_402_300_799
+# An event's field is formatted by its name. So a new field with an id or a DID must be in one of these tables, or it is
+# shown in hexadecimal. ``_THINGS`` are typed ids, ``_PEOPLE`` DIDs, ``_LISTED`` lists of either, and ``_NESTED`` lists
+# of structs.
 _THINGS = {thing.field: thing for thing in IdKind} | {"amends": IdKind.RECORD, "repeats": IdKind.RECORD}
 _PEOPLE = frozenset(
     {"patient", "practitioner", "requester", "person", "delegate", "by", "party", "researcher", "board", "second"}
@@ -125,7 +129,9 @@ def _fields(struct: msgspec.Struct) -> dict[str, Any]:
 
 LIST_LENGTH_MAX = 1000
 PAGE_LENGTH_MAX = 100
+# The two tables of a numbered list: its length by subject, and its ids by subject and number.
 NumberedTables = tuple[Table[int, int, bytes], Table[bytes, None, bytes, int]]
+# A page looks at no more entries than this. So it may be short, or empty, and still have a next one.
 PLACES_READ_MAX = 1000
 T = TypeVar("T", Practitioner, RecordEntry, ConsentEntry, EquivocationEvidenceEntry, ProposalEntry)
 

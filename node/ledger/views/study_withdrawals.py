@@ -44,9 +44,12 @@ def may_override_withdrawal(state: StateReader, study_id: bytes, study: StudyEnt
         return True
     rule = SEALED_RULES.get(state, patient)
     exported = EXPORTS.get(state, study_id, patient)
+    # ``exported.version`` is 0 until the patient's first export.
     if rule is None or (exported and exported.version and exported.time_ms > entry.time_ms):
         return False
     registration = last_registration(state, study_id, study)
+    # A withdrawal from before the study existed cannot mean it. That time is known only while the first registration is
+    # the last one. Otherwise every withdrawal counts.
     since_ms = registration.time_ms if registration.version == 1 else 0
     _, *withdrawals = encrypted_rule_and_withdrawals(state, patient, rule)
     return any(since_ms <= each.time_ms <= entry.time_ms for each in withdrawals)

@@ -181,7 +181,7 @@ def show_transaction(ledger: LedgerReader, tx_id: bytes) -> answers.Transaction 
 
 
 def audit_trail(ledger: LedgerReader, subject: bytes, head_height: int, **selection: Any) -> Iterator[TrailLine]:
-    """Yield the audit trail of a person (by DID) or an object (by id), or the ``part`` that ``trail_outcomes`` finds.
+    """Yield the audit trail of a person (by DID) or an object (by id), or the part that ``selection`` asks for.
 
     Fields as in docs/spec/contracts/audit.md.
     """
@@ -241,6 +241,7 @@ def _first_height(ledger: LedgerReader, head_height: int, from_ms: int, after: i
     lowest = ledger.history_from if ledger.history_from > 1 else 0
     heights = range(lowest, head_height + 1)
     start = lowest + bisect_left(heights, from_ms, key=lambda height: ledger.header(height).time_ms)
+    # The period begins at or before the lowest stored block, so it may also reach into missing ones.
     if max(start, after) == lowest:
         ledger.check_history()
     return max(start, after + 1)
@@ -347,6 +348,7 @@ def _show_entry(
         isinstance(event, ConsentRevoked | ExclusionEnded | RecoveryStarted | RecoveryConfirmed)
         and PEOPLE.get(ledger.state, parse_did(line.actor)) is None
     ):
+        # ``node/web/pages/names.js`` compares with this text.
         line.detail = f"signed by the hospital {line.member}"
     _add_request(line, outcome.events)
     if not is_ok:
@@ -370,6 +372,8 @@ def _done(ledger: LedgerReader, event: Event, height: int, index: int) -> _Act:
         # An entry names the hospital that the person had then. A hospital that ends a guardian's rule is no person.
         has_moved = former_hospitals(ledger.state, actor) or MOVES.get(ledger.state, actor)
         member = _transaction(ledger, height, index).body.payer if has_moved or person is None else person.member
+    # A permit without any ground is the patient's own read, or a delegate's. For other events, a second person among
+    # the ``actors`` is the one for whom the first has acted.
     if isinstance(event, AccessPermitted) and (event.consent, event.study, event.case) == (None, None, None):
         patient = None if actor == event.patient else event.patient
     else:
@@ -605,6 +609,7 @@ def _of_consent(state: StateReader, consent: bytes) -> Parties:
     yield from _of_fields(state, entry)
     rule = entry.provision
     yield from _of_provision(state, rule)
+    # A rule that names no record concerns all custodians of the chart. A grant that names nobody concerns all members.
     if not rule.records:
         yield from CUSTODIANS.get(state, entry.patient)
     if not (entry.is_exclusion or rule.practitioners or rule.members or rule.roles or rule.care_teams or rule.studies):
