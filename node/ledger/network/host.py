@@ -74,6 +74,7 @@ logger = logging.getLogger("caretrace.network")
 # --- The network ------------------------------------------------------------------------------------------------------
 
 
+# How long a removed member stays connected, so that it can still learn of its removal.
 _PARTING_S = 1.0
 _ACCEPT_AGAIN_S = 0.2
 
@@ -150,7 +151,7 @@ class PeerNetwork:
         self._channels[channel] = MessageChannel(channel, handler, drop_oldest)
 
     def on_request(self, service: str, handler: RequestHandler) -> None:
-        """Answer requests with what ``handler(peer, payload)`` returns; it may raise RequestRefusedError."""
+        """Answer requests with what ``handler(peer, payload)`` returns; it may raise PeerRequestRefusedError."""
         assert self._nursery is None, "handlers are registered before the network runs"
         self._services[service] = handler
 
@@ -205,7 +206,7 @@ class PeerNetwork:
         """Send a request to a peer, and return the response. While responses keep arriving, ``timeout_s`` is extended.
 
         Raises:
-            PeerRequestError: PeerUnreachableError, RequestRefusedError or RequestTimeoutError.
+            PeerRequestError: PeerUnreachableError, PeerRequestRefusedError or RequestTimeoutError.
         """
         link = self._links.get(peer)
         if link is None:

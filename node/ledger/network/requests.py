@@ -89,7 +89,7 @@ class PeerRequester:
         """Send one request and wait for its response. Transfer time does not count towards the timeout.
 
         Raises:
-            PeerUnreachableError, RequestRefusedError, RequestTimeoutError: the peer did not answer it.
+            PeerUnreachableError, PeerRequestRefusedError, RequestTimeoutError: the peer did not answer it.
             PeerFaultError: the response is malformed.
         """
         request = _encode_request(service.encode(), payload)
@@ -100,6 +100,7 @@ class PeerRequester:
         try:
             with deadline.scope:
                 async with self._turns:
+                    # Ask for more streams only when this request takes the last free one.
                     if not self._turns.available_tokens and not self._has_negotiated:
                         await self._negotiate_streams()
                     response = await self._exchange(request)

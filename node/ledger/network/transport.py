@@ -155,6 +155,8 @@ class Libp2pTransport:
                 if not is_welcome(peer_id):
                     raise ConnectError("not a member")
                 await self.before_connection()
+                # The peer has proved its key. If it closes the connection now, it does not accept ours. Readiness and
+                # the commands compare a peer's ``why`` with ``REFUSED`` and ``WRONG_IDENTITY``.
                 words = REFUSED
                 await self._agree_on_muxer(secured)
                 muxer = Muxer(secured, peer_id, tcp=tcp)

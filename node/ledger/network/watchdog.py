@@ -41,6 +41,7 @@ class PingWatchdog:
             self._heard_bytes = muxer.received_bytes
             self._heard_interval = self._intervals
             self._frames_when_heard = muxer.sent_frames
+            # The peer is alive. Ping it only if it is busy, or if the latency is due to be measured.
             if arrived_bytes < _BUSY_BYTES and self._intervals % (_LATENCY_INTERVALS * idle_intervals):
                 return
         elif self._is_idle and self._intervals - self._heard_interval < idle_intervals:
