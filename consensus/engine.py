@@ -4,21 +4,18 @@ The engine is deterministic and does no I/O. The host passes it one event at a t
 **in order**. The host's duties:
 
 1. ``PersistVotes``: append the records to the vote log and sync them. An effect whose ``after`` is set must wait until
-the
-   persist with that token has returned, because a promise that others have heard must survive a crash.
+   the persist with that token has returned, because a promise that others have heard must survive a crash.
 2. ``CompactVoteLog``: keep only the named records in the vote log. The host may delay this and join it to the next
    ``PersistVotes``. Older records may stay in front of the named ones without harm. The change must be atomic: after a
    crash, the disk holds either the old log or the new one.
 3. ``Send`` and ``Broadcast``: deliver the message unchanged, or lose it. The sender given to ``MessageReceived`` is the
    identity that the transport has authenticated. ``PeerFault`` names a peer that broke the protocol; the host drops it.
 4. ``DraftBlock``: once there is work, build a block on the last delivered one and answer with ``BlockDrafted``.
-``CheckBlock``: fetch
-   all bodies, check the block against its parent's state and answer with ``BlockChecked``. ``ExecuteBlock``: execute a
-   block that was checked, often before it is prepared, and answer with ``BlockExecuted``. A new request replaces the
-   outstanding one of its kind; the engine ignores answers about another block.
+   ``CheckBlock``: fetch all bodies, check the block against its parent's state and answer with ``BlockChecked``.
+   ``ExecuteBlock``: execute a block that was checked, often before it is prepared, and answer with ``BlockExecuted``.
+   A new request replaces the outstanding one of its kind; the engine ignores answers about another block.
 5. ``DeliverBlock``: commit the state, the block and its certificate in one synced batch before the next effect. The
-host
-   skips a height that it has already committed by catching up.
+   host skips a height that it has already committed by catching up.
 6. ``CatchUp``: peers have certified blocks above ours. The host fetches, verifies, executes and commits them by itself,
    then passes in ``CaughtUp``. The engine repeats this effect until it has caught up.
 7. ``Halt``: the replica stops voting and persisting but still delivers blocks, so the host follows as an observer.
@@ -36,6 +33,9 @@ from typing import Protocol
 from caretrace.protocol.block import Certificate, Header
 
 
+# An *epoch* is the period of one validator set. Within it, a *view* (in Raft: a term) decides which validator is the
+# *primary*, which proposes blocks. A block names its transactions by their hashes, the *leaves*. The transactions
+# themselves are its *bodies*. A *certificate* is a quorum's signatures for a block.
 @dataclass(frozen=True, slots=True)
 class MessageReceived:
     """A message arrived from an authenticated peer. Its content is untrusted."""

@@ -1,4 +1,15 @@
-"""What a replica does under both protocols: its timers, its state, its start, and the steps that a block takes."""
+"""What a replica does under both protocols: its timers, its state, its start, and the steps that a block takes.
+
+``pbft.replica`` and ``raft.replica`` add the rules of their protocol. The *host* is the node around the replica, and
+does all I/O (``consensus.engine``). The *head* is the last committed block. Only the height above it, the *height in
+flight*, is voted on. A validator is known by its *position* in the validator set. An observer has none.
+
+A block is drafted or proposed, checked, executed, decided by a quorum of COMMITs, and then delivered to the host.
+
+A vote is a *promise*, so it is written to the vote log before it is sent. After each start, a replica sends HELLO, and
+the others ANSWER with the newest statements of its key. It votes only once they make a quorum together with itself. If
+one shows a statement that its log lacks, it *halts*: it follows the others without voting.
+"""
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping
@@ -38,6 +49,13 @@ LATENCY_WEIGHT = 8
 # A primary that answers may only be busy, and its successor would be as busy. It gets this many timeouts for a commit.
 PATIENCE = 4
 
+# The names of the timers:
+# * BLOCK: the wait for a commit.
+# * NEW_VIEW: in PBFT, the wait for the next primary to open its view.
+# * QUORUM: in Raft, the leader's check that a majority still hears it.
+# * RESEND: repeats a VIEW-CHANGE or a candidacy.
+# * STATUS: repeats the STATUS, which tells the others this replica's view and height.
+# * HELLO: repeats the HELLO after a start.
 BLOCK = "block"
 NEW_VIEW = "new-view"
 QUORUM = "quorum"
@@ -129,6 +147,7 @@ class Timers:
 
 ASK_INTERVAL_MS = 1_000
 HELLO_INTERVAL_MS = 1_000
+# The reasons for a halt, which operators see. ``testnet/cluster.py`` searches them for "needs a new node key".
 VOTE_MISSING = (
     "others hold a statement signed by this node's key that is missing from its vote log: the log was lost or restored "
     "from a copy, or a second process uses the key. To vote again, it needs a new node key, appointed by the "

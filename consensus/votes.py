@@ -66,7 +66,9 @@ class StatusResponders(IntEnum):
     """Who should answer a STATUS. An answer asks nobody, so that two replicas do not answer each other without end."""
 
     NOBODY = 0
+    # Only those that have something which the sender lacks.
     HELPERS = 1
+    # All, to show that they are alive.
     EVERYBODY = 2
 
 
@@ -225,6 +227,7 @@ class Membership:
 # --- From votes to certificates ---------------------------------------------------------------------------------------
 
 
+# The height in flight, and the next one: faster members may already vote on that.
 HEIGHTS_HELD = 2
 
 Statement = tuple[int, bytes, bytes]
@@ -259,6 +262,7 @@ class VoteCollector:
         self.forgers: list[int] = []
         self._members = members
         self._height = height
+        # For each held height, from the one in flight: the PREPAREs and the COMMITs, each by the signer's position.
         self._held: list[tuple[dict[int, CollectedVote], dict[int, CollectedVote]]] = [
             ({}, {}) for _ in range(HEIGHTS_HELD)
         ]

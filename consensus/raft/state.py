@@ -1,4 +1,7 @@
-"""What a Raft replica sends, logs and remembers (docs/spec/raft.md)."""
+"""What a Raft replica sends, logs and remembers (docs/spec/raft.md).
+
+The header of ``consensus.raft.replica`` explains the terms: a Raft term is a ``view`` here, and its leader the primary.
+"""
 
 from caretrace.protocol.block import ZERO_DIGEST, Certificate, VoteType
 from caretrace.protocol.codec import Bytes16, Bytes32, Form, Uint, Value, encode
@@ -141,6 +144,7 @@ RECORD: Form[Record] = Form(Record, RECORD_BYTES_MAX)
 # --- State ------------------------------------------------------------------------------------------------------------
 
 
+# The most reads that wait for a majority. Beyond that, the oldest is forgotten, and its host must ask again.
 READS_MAX = 1_024
 
 
