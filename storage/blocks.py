@@ -66,11 +66,13 @@ _LIST: Form[tuple[bytes, ...]] = Form(tuple[bytes, ...], 1 << 30)
 # The lowest stored block, if the ledger began with a snapshot.
 FROM = META + b"from"
 PAGE_BYTES = 1 << 20
+# The first byte of a MessagePack array with four or five elements.
 _ARRAY_OF_FOUR = b"\x94"
 _ARRAY_OF_FIVE = b"\x95"
 # No MessagePack value begins with this byte. Only blocks of protocol version 6 have it, which older releases refuse.
 _DEFLATED = b"\xc1"
 _DISCLOSED = encode(RecordsDisclosed.__struct_config__.tag)
+# Where the tag of the first event begins in an encoded outcome with the code "ok".
 _FIRST_KIND_AT = len(encode(Outcome("transaction", bytes(32), "ok", ()))) + 1
 
 
@@ -461,6 +463,7 @@ def trail_key(subject: bytes, place: OutcomePosition) -> bytes:
     return TRAIL + subject + place[0].to_bytes(8, "big") + place[1].to_bytes(4, "big")
 
 
+# Returns the lowest and the highest id, as numbers, that begin with these digits. (1, 0) is the empty range.
 def _range(digits: str, alphabet: str) -> tuple[int, int]:
     width = len(alphabet).bit_length() - 1
     value = 0

@@ -464,6 +464,7 @@ class LevelDbFileDamagedError(Exception):
     code = "database.files_damaged"
 
 
+# The constants here and in ``_masked`` are LevelDB's: the polynomial of CRC-32C, and the mask of a stored checksum.
 def _crc_table() -> tuple[int, ...]:
     table = []
     for byte in range(256):
@@ -529,6 +530,8 @@ def _check_log_end(path: Path) -> None:
     data = _read_file(path, last_block_only=True)
     at = 0
     while at + _LOG_HEADER_BYTES <= len(data):
+        # A record's header is its checksum (4 bytes), its length (2) and its type (1). The checksum covers type and
+        # data.
         end = at + _LOG_HEADER_BYTES + int.from_bytes(data[at + 4 : at + 6], "little")
         if end > len(data):
             if _passes_at_some_length(data[at : at + 4], data[at + 6 :]):
@@ -613,6 +616,7 @@ def _check_table(name: str, data: bytes) -> None:
     _table_block(name, data, filter_handle)
 
 
+# A *handle* is the offset and the size of a block, as two varints. Returns it, and the position behind it.
 def _handle(data: bytes, at: int) -> tuple[tuple[int, int], int]:
     numbers = []
     for _ in range(2):

@@ -2,6 +2,10 @@
 
 They are not in the ledger's own database, where an older release would take them for damage. Nothing is synced or
 backed up: each batch also writes how far the indexes reach, and the rest is derived again.
+
+``node.ledger.views.index`` decides which keys there are, and what the *position* says: how far they reach.
+``storage.database`` knows only the ledger's areas. So the keys here use the prefix of its area ``TRAIL``, although they
+are no trails, and everything else that of ``META``.
 """
 
 import logging
@@ -21,6 +25,7 @@ _POSITION = META + b"position/3"
 _OLDER_POSITIONS = (META + b"position", META + b"position/2")
 """Releases that derive fewer keys read and advance only these. So their blocks are indexed again."""
 _CACHED = META + b"cached/"
+# Damaged indexes are built again this often in one run of the node. After that, the disk is blamed.
 _DAMAGES_MAX = 3
 
 

@@ -157,7 +157,7 @@ def verify_ledger(
     If the older blocks are missing, begin with the lowest stored one. See ``SnapshotLedgerVerifier``.
 
     A running node calls this in its own thread and continues to work. It takes about as long as executing every block
-    did, and needs space for a second ledger beside the folder. ``execute`` and ``trail_index_entries`` must follow the
+    did, and needs space for a second ledger beside the folder. ``execute`` and ``trail_of`` must follow the
     rules of the network. ``progress`` is called with each height and the height of the head. It can stop the
     verification by raising an exception.
     """
@@ -275,6 +275,8 @@ def _height_of(area: bytes, entry: tuple[bytes, bytes], head_height: int) -> int
     if area == TX_INDEX:
         place = value[:8]
     else:
+        # Where each area's key has the height (see the table in ``storage.database``). State, meta and history have
+        # none.
         place = {SEEN: key[9:17], TRAIL: key[33:41], STATE: b"", META: b"", HISTORY: b""}.get(area, key[1:9])
     return min(int.from_bytes(place, "big"), head_height) if place else head_height
 
@@ -388,6 +390,8 @@ class SnapshotLedgerVerifier:
             raise DatabaseCorruptError(AREAS[TRAIL], "an entry was added", height)
         blocks = height + 1 - self._from_height
         alone = int(self._is_base_alone())
+        # Beside the whole blocks there is height 0, which has no certificate, and perhaps the block of the snapshot,
+        # which has no transactions and outcomes.
         due = {
             HEADER: 1 + blocks + alone,
             RESULT: 1 + blocks + alone,

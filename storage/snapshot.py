@@ -204,6 +204,7 @@ class OutgoingSnapshot:
 
 def _part_bounds(part: int, digits: int) -> tuple[bytes, bytes | None]:
     """Return the beginning of the first key hash of a chunk and of the first one after it."""
+    # A chunk's number is the first ``digits`` hexadecimal digits of its key hashes. Three bytes, or 24 bits, hold them.
     shift = 24 - 4 * digits
     after = (part + 1) << shift
     return (part << shift).to_bytes(3, "big"), after.to_bytes(3, "big") if after < 1 << 24 else None
@@ -232,6 +233,7 @@ class IncomingSnapshot:
         self.foundation = None if stored is None else SNAPSHOT_MANIFEST.decode(stored)
         self._held = {
             int.from_bytes(key[len(_PART_PREFIX) :], "big"): value
+            # "paru" is the first key after all that begin with "part".
             for key, value in database.scan(META, b"part", b"paru")
         }
 

@@ -5,6 +5,13 @@ hides an entry without an error. ``check`` compares the entries that nobody read
 
 The tree is stored too (``storage.tree_files``), so neither a start nor a lookup grows with the state.
 ``storage.subtrees`` finds its parts.
+
+``caretrace.merkle.state_tree`` defines the tree. LevelDB has each value under the hash of its key, and the first digits
+of that hash name its *bucket*. From protocol version 3 on, a full bucket *splits* into 16. A *path* names a subtree. A
+bucket at the depth of genesis has the path ``bucket_count + index``.
+
+A block takes three steps. ``prepare`` computes the new root and changes nothing. ``stage`` adds the writes to the
+block's batch. After that is written, ``apply`` changes what is in memory.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -39,6 +46,7 @@ T = TypeVar("T")
 # The cache uses up to twice this size.
 VALUES_BYTES_MAX = 32 << 20
 _VALUE_OVERHEAD_BYTES = 200
+# The hash in a stored key, after the prefix of the area.
 _HASH = slice(1, 33)
 _BUCKETS_PER_TURN_MAX = 256
 _ENTRIES_PER_TURN = 1024
@@ -255,6 +263,7 @@ class State:
                 expected = staged.tree.levels[0].get(index) or staged.base.bucket_hash(index)
                 return read(staged.base.splits, tree.bucket_count + index, expected)
             except DatabaseCorruptError:
+                # It is damage only if no block was applied during the read. Otherwise read again.
                 if applied_count == self._applied_count:
                     raise
 
@@ -267,6 +276,7 @@ class State:
         load = self._subtrees.load if splits else self._subtrees.load_unsplit
         while len(content := load(path, expected)) == NODE_BYTES:
             path, expected = child_towards(path, content, key_hash)
+        # A bucket's first half has the hashes of its keys, and the second their leaves in the same order.
         half = len(content) // 2
         at = content.find(key_hash, 0, half)
         if at < 0:

@@ -2,6 +2,10 @@
 
 A caller names a subtree by its path, and states the hash that its parent has for it. The subtree comes from the cache,
 from the stored inner nodes, or else from its entries, of which a bucket that splits has at most 16.
+
+``caretrace.merkle.state_tree`` defines paths, buckets and nodes. A subtree's *content* is either an inner node, which
+has exactly ``NODE_BYTES``, or a bucket, which never has. The *depth of genesis* is the depth down to which the tree is
+kept in memory.
 """
 
 import os
@@ -131,6 +135,7 @@ class SubtreeStore:
         """Estimate the number of entries from how close their key hashes are, in a few places."""
         width = 256 // _SAMPLES
         count = 0
+        # How much of the range of key hashes the samples cover, in units of the first byte: 256 is all of it.
         spanned = 0.0
         for first in range(0, 256, width):
             stop = bytes([first + width]) if first + width < 256 else None

@@ -9,6 +9,9 @@
 Nothing in them is trusted: the hashes must lead to the certified root, and each node must have the hash that its parent
 states. Whatever is missing, outdated or damaged is computed from the entries again. So the ledger works while the files
 cannot be written, and after an older release has committed blocks.
+
+``caretrace.merkle.state_tree`` defines buckets, nodes, their *paths*, and the depth that genesis fixes. The journal is
+written before its block, and the nodes after it. So a start can complete the nodes if the process ended in between.
 """
 
 import os
@@ -100,6 +103,8 @@ class InnerNodeFile:
             self.write(nodes)
 
     def _offset(self, path: int) -> int:
+        # A path is a hexadecimal 1 and then one digit for each level, so a level's first path is a power of 16. The
+        # file has the levels one after the other. The division counts the nodes of the stored levels above this one.
         first_of_level = 1 << (path.bit_length() & ~3)
         return (path - first_of_level + (first_of_level - self._first_path) // (FANOUT - 1)) * _CHILDREN_BYTES
 
