@@ -28,7 +28,7 @@ TURN_S = 3.0
 POLL_EVERY_S = 0.5
 LIFETIME_S = 60
 
-# Takes the expiry in seconds since 1970, the method and its arguments. Returns the transaction's id and its envelope.
+# Takes the expiry in seconds since 1970, the method and its arguments. Returns the encoded body and the envelope.
 Sign = Callable[[int, str, Value], tuple[bytes, bytes]]
 
 log = logging.getLogger("caretrace.replication")
