@@ -128,6 +128,7 @@ class S3Bucket:
             credential_provider=partial(_provide, credentials),
         )
         self._versions = BucketObjectVersions(address, credentials, _ANSWER_S.total_seconds())
+        # By file: when the bucket last refused to delete its old versions. ``tidy`` waits an hour before it retries.
         self._kept: dict[str, float] = {}
         self._notes = notes
         self._under_way: set[str] = set()

@@ -1,6 +1,12 @@
 """Stores data keys, label keys and named values as rows of the custody store.
 
 Each is encrypted to the member's encryption key, so the store's files alone reveal nothing. All calls block on a disk.
+
+* A *data key* decrypts one record. A *label key* makes the tags of one patient's labels (``records.labels``).
+* A *named value* is stored under a keyed hash of its name, which may be an MRN. The key of these hashes is the *key of
+  the names*. All keyed digests and derived keys here use it too, so it is never replaced.
+* A record's *pointer* is on the ledger, encrypted to its custodian. It has the record's *location* in the vault.
+* The *subject* of a ciphertext is the record, patient or name to which it is bound. It decrypts for no other.
 """
 
 import logging

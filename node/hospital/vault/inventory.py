@@ -3,6 +3,10 @@
 A node creates most files on first use, so a lost one would look like one that was never needed. The inventory lists
 each file with a mark: a fingerprint that a copy from a backup shares, and a new file does not. Some marks include a
 counter that only grows. All calls block on the disk.
+
+A mark reads ``IDENTITY+COUNTER@LENGTH``, and the last two parts are optional. The identity is a database's application
+id, the beginning of a ``fixed`` file's hash, or else "-". Another identity means a new file, and a lower counter an old
+copy. The operator accepts a loss by a line with the file's name and its listed mark.
 """
 
 import logging
@@ -242,6 +246,7 @@ class FileInventory:
                 write_private(path, lines, replace=True)
 
     def _is_expired(self, name: str, now_month: str) -> bool:
+        """Tell whether a file is a month of the access log that is older than ``log_years``."""
         first_kept = f"own_log/{int(now_month[:4]) - self._config.log_years:04}{now_month[4:7]}"
         return "own_log/" < name < first_kept
 

@@ -21,7 +21,9 @@ class OwnershipCheckedBucket:
     """A bucket that can only be used while it is this node's. Each call may raise ``StoreMismatchError``.
 
     Attributes:
-        state: what the last check has found. A bucket is ``unmarked`` until the node has found its records there.
+        state: what the last check has found, or ``unknown`` before the first. A ``marked`` bucket has this node's
+            marker. An ``unmarked`` one never had it, and is used until ``records.store.scrubbing`` has looked for
+            records there. A ``wrong`` one has another marker, has lost its own, or has none of those records.
     """
 
     def __init__(self, bucket: BlobBackend, url: str, store: CustodyStore, member: str, chain_id: bytes) -> None:

@@ -4,6 +4,10 @@ SQLite may keep deleted bytes, whatever its settings. So each row has its own ke
 erasure overwrites these 32 bytes.
 
 Keys are made 4,096 at a time, and synced before their first use. So a write is one transaction of the database.
+
+``store`` explains names, kinds, tags and slots. A backup copies the encrypted rows in files called *segments*. The
+locks at the end keep a backup from seeing a change half done. The lock on the key file guards the overwriting of keys,
+and the lock on its folder guards ``migration``.
 """
 
 import fcntl
@@ -26,6 +30,9 @@ from node.hospital.vault.errors import RowDamagedError, VaultFullError, VaultUnr
 from storage.sqlite import FileSchema
 
 DATABASE = "store.db"
+# ``items`` has the rows. ``dead`` has the slots of replaced or removed rows whose keys are not overwritten yet.
+# ``notes`` has what the database knows about itself, such as its commit count and the cursors of background work.
+# ``backups`` has the ids of the last backups of this database. Only those can be continued (``backup.store_copy``).
 SCHEMA = FileSchema(
     """
     CREATE TABLE IF NOT EXISTS items (slot INTEGER PRIMARY KEY, tag BLOB NOT NULL, sealed BLOB NOT NULL);
@@ -37,6 +44,7 @@ SCHEMA = FileSchema(
     pragmas=("wal_autocheckpoint = 8192", "cache_size = -16384", "secure_delete = FAST"),
     # With 4 KiB, a page has room for only one record of a usual size.
     page_bytes=8192,
+    # The highest version that ``release_guard`` sets, so that older releases refuse the store. Raise both together.
     marked_version=5,
 )
 
@@ -55,6 +63,7 @@ NAME = re.compile(r"\A(?:[a-z]{1,16}-[0-9a-f]{2,96}|[0-9a-f]{64}(?:\.pending)?|n
 """Matches the name of a row. Up to release 0.5.0, each row was a file with this name."""
 NAMES_KEY = "names.key"
 """The row with the key under which names from other systems are hashed. It is never replaced."""
+# A tag has 4 bytes of its kind's hash, and 14 of its name's keyed hash. Tags are stored, so never change that.
 TAG_BYTES = 18
 _NONCE_BYTES = 12
 
@@ -69,6 +78,7 @@ def row_kind(name: str) -> str:
 def lookup_tag_range(kind: str) -> tuple[bytes, bytes]:
     """Return two values between which the tags of a kind lie."""
     prefix = blake2b(kind.encode(), digest_size=4).digest()
+    # The upper bound is one byte longer than a tag, so it is above every tag with this prefix.
     return prefix, prefix + b"\xff" * 15
 
 
@@ -132,6 +142,7 @@ FIRST_SLOT = 2
 """Slot 0 has the key of the tags, and slot 1 the number of the database's last commit."""
 KEYS_AT_ONCE = 4096
 _SLOTS_MAX = 1 << 48
+# The commit count fills slot 1. Only its last 6 bytes are read, so damage to the zeros before them has no effect.
 _COMMITS_BYTES = 6
 _LOCK_EVERY_S = 0.05
 

@@ -98,6 +98,7 @@ def deferred_fsync() -> Iterator[None]:
         _is_synced.reset(token)
 
 
+# The open ``transaction`` of one thread. None removes a row. If it ``erases``, a purge follows the commit.
 @dataclass(slots=True)
 class _Group:
     changes: dict[str, bytes | None] = field(default_factory=dict)
@@ -115,6 +116,7 @@ class RowWatch:
 
 
 class _Thread(local):
+    # Each is None outside its context: ``watching``, ``transaction``, and ``cached_reads`` for the last two.
     watches: list[RowWatch] | None = None
     group: _Group | None = None
     seen: dict[str, bytes | None] | None = None
@@ -140,6 +142,8 @@ class CustodyStore:
         self._watches = WeakValueDictionary[str, RowWatch]()
         self._is_closed = False
         self.writes = 0
+        # ``_repairs`` counts the rebuilds, so that threads which have met the same damage rebuild only once.
+        # ``_unrepaired`` is the error message while the database is damaged and its rebuild has failed.
         self._repairs = 0
         self._unrepaired = ""
 
@@ -304,6 +308,7 @@ class CustodyStore:
     def count_after(self, kind: str, slot: int) -> tuple[int, int]:
         """Return the number of rows of a kind that were written after a slot, and the last slot."""
         # All rows are counted faster in the index, and a few new ones in the table.
+        # Here and below, a plus keeps SQLite from searching by that column.
         query = f"""SELECT count(*), (SELECT max(slot) FROM items) FROM items {"NOT INDEXED" if slot else ""}
             WHERE tag > ? AND tag < ? AND {"" if slot else "+"}slot > ?"""  # noqa: S608
         with translate_store_errors(), self._for_reading() as files:
@@ -348,6 +353,7 @@ class CustodyStore:
 
         def read() -> int | None:
             with self._for_reading() as files:
+                # ``restore_rows`` and ``open_store_accepting_loss`` remove the values with the prefix "own".
                 return read_store_metadata(files.reader, f"own {name}") if files else None
 
         return self._repairing(read)
@@ -476,6 +482,7 @@ class CustodyStore:
             keys.overwrite(key_slots_to_shred(database, keys))
             with _transaction(database, sync=False):
                 database.execute("DELETE FROM dead")
+                # By this number, ``store_files`` notices a key file that was set back, and so has these keys again.
                 write_store_metadata(database, "overwritten", keys.commits)
 
     def set_metadata(self, name: str, value: int | None) -> None:
@@ -690,6 +697,7 @@ class CustodyStore:
                     return None
                 self._files = StoreFiles(paths, writable=False)
             self.has_files = True
+            # ``file_names`` lists the folder only while the flag is set.
             self.has_files = any(self.file_names())
             return self._files
 

@@ -157,6 +157,7 @@ class _Salvage:
         indexed = self._read("SELECT rowid, tag FROM items INDEXED BY by_tag ORDER BY tag")
         self._keep_damaged((slot, tag, b"") for slot, tag in indexed if self._has_key(slot))
         self._keep_damaged(self._unopened)
+        # The index is damaged too, so the tags of these rows may be lost. With a random one, a scan still finds them.
         if self._failed_queries:
             self._keep_damaged((slot, random(TAG_BYTES), b"") for slot in unreadable)
         dead = (row for row in self._read("SELECT rowid FROM dead") if self._has_key(row[0]))

@@ -1,4 +1,8 @@
-"""The terms in which a table says what its keys are, and what a merger and ``patient forget`` do to its rows."""
+"""The terms in which a table says what its keys are, and what a merger and ``patient forget`` do to its rows.
+
+In a *merger*, this member succeeds another one, its *predecessor*, and imports (*adopts*) the rows of that member's
+backup. ``tables.Declaration`` takes one of the classes below as its ``at_merger``, and one as its ``at_forget``.
+"""
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass

@@ -127,6 +127,7 @@ class Table(TypedDeclaration[K, T]):
 
     @override
     def _adopted_rows(self, merger: Merger) -> Iterable[tuple[K, T]]:
+        # A table can be listed. That replaces a lookup for each patient of the ledger, and needs no rule for the keys.
         if self.key.adopted and self.key is not BY_PATIENT:
             return super()._adopted_rows(merger)
         return cast("Iterable[tuple[K, T]]", self.open(merger.old).items())

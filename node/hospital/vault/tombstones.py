@@ -73,6 +73,7 @@ def tombstone_id(tombstone: bytes) -> bytes:
 
 def bucket_start(bucket: int) -> bytes:
     """Return the bound between the ids of a bucket and those of the one before it."""
+    # An id has 256 bits, and its first 12 are its bucket.
     return max((bucket << 244) - 1, 0).to_bytes(32)
 
 
