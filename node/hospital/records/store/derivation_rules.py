@@ -1,4 +1,15 @@
-"""Decides which of a sender's statements about one fact is current. Pure, and independent of the order of arrival."""
+"""Decides which of a sender's statements about one fact is current. Pure.
+
+Statements are replayed by their *rank*: the sender's time for the fact, then the stage, then the time of sending. The
+order of arrival matters only between equal ranks. The stages compare in this order: PRELIMINARY, STATED, CONFIRMED,
+FINAL, CORRECTED, WITHDRAWN, WRONG_PATIENT (``ClinicalFactStatus``).
+
+A later statement replaces the current one, or is ignored, or *disputes* it: the two differ, and nothing shows which is
+right. The node does not guess between two final values. docs/spec/conversion.md, Corrections, has the rules.
+
+Example: a result is sent as preliminary 4.1, as final 4.3, and as final 5.0 with the same report time. 4.3 is current,
+and 5.0 disputes it. A correction to 4.4 then becomes current, and ends the dispute.
+"""
 
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
@@ -87,10 +98,12 @@ def resolve_fact_statements(statements: Iterable[SourceFactStatement]) -> FactRe
         if each.stage == ClinicalFactStatus.CONFIRMED:
             is_confirmed = True
         elif current is None or _replaces(each, current):
+            # A final value ends only the disputes that it supersedes. Any other stage ends all, if its rank is higher.
             is_settled = each.stage != ClinicalFactStatus.FINAL and not (current and each.rank == current.rank)
             current = each
             is_confirmed = False
             disputes = [one for one in disputes if not (is_settled or _supersedes_final(each, one))]
+        # A preliminary value disputes only another preliminary one.
         elif each.stage >= min(current.stage, ClinicalFactStatus.STATED) and _differ(each, current):
             disputes.append(each)
     if current is None:  # The value that they confirm has not arrived.
@@ -134,6 +147,7 @@ def _differ(one: SourceFactStatement, other: SourceFactStatement) -> bool:
 
 
 def _replaces(later: SourceFactStatement, current: SourceFactStatement) -> bool:
+    """Tell whether the next statement in the replay takes the place of the current one."""
     if later.rank == current.rank:
         return later.content == current.content
     if (
@@ -144,6 +158,7 @@ def _replaces(later: SourceFactStatement, current: SourceFactStatement) -> bool:
         return True
     if later.stage == ClinicalFactStatus.PRELIMINARY:
         return False
+    # Only a final or corrected value is protected. A fact such as a diagnosis changes without a correction.
     if current.stage == ClinicalFactStatus.STATED or not current.value:
         return True
     return _supersedes_final(later, current)

@@ -2,6 +2,12 @@
 
 The rows are encrypted beside the data keys, so every backup has them. A record's role is in its pointer on the ledger.
 So a derived record whose rows are lost is refused, and never taken for an independent one.
+
+An *original* is a stored C-CDA document or HL7 v2 message, and each *fact* in it becomes a derived record. The table
+has three kinds of row: an original's state, a fact's *history* (each original's statement about it), and a *tombstone*
+for each derived version that was destroyed with its original. ``records.conversion`` writes them.
+
+An *excerpt* is a derived record with a part of an original's text. A *gap* is content that was not converted.
 """
 
 import logging
@@ -227,6 +233,7 @@ class DerivationTable:
         if keys is None or history is None:
             return NO_SOURCES
         # A withdrawal repeats the content that it withdraws. A successor has digested it anew.
+        # The withdrawal's content is "withdrawn DIGEST" (``register_again`` in ``ingest.executor``).
         content = keys.content.rpartition(" ")[2]
         found = [each for each in history.statements if self._data_keys.digest(each.content) == content]
         found = found or [each for each in history.statements if keys.withdrawn and each.content]

@@ -6,6 +6,9 @@ with that law.
 
 The same happens to a copy that the patient takes back, or that their consents no longer permit. But the node first
 asks the other holders whether they still have the record, because the patient has not asked to erase it.
+
+The ledger has a ``Holder`` entry for each member with the key. A *response* sets its ``destroyed_ms``, or its ``basis``
+(the law) and ``until_s``. After a merger, this member also responds for its predecessors.
 """
 
 import logging
@@ -223,6 +226,7 @@ class RecordErasureWorker(SingleJobWorker):
         )
 
     def _known(self, record: bytes) -> RecordFacts | None:
+        """Return a copy's off-ledger facts, against which the consents are tested; None if the copy is not here."""
         with suppress(SealError):
             # A denial that might match the record's label blocks reads of the copy, but must not destroy it.
             return replace(OffLedgerRecordFactsReader(self._ledger.state, self._data_keys).kept(record).facts, marks=())
@@ -262,6 +266,7 @@ class RecordErasureWorker(SingleJobWorker):
         return until_s if self._ledger_time_s() <= until_s else 0
 
     async def _answer(self, record: bytes, silent: set[str]) -> bool:
+        """Retain or destroy a record, and say so on the ledger. Return True while the ledger lacks a due response."""
         if self._context.now_s() <= self._answered_until_s.get(record, -1):
             return True
         entry = RECORDS.get(self._ledger.state, record)
@@ -275,9 +280,11 @@ class RecordErasureWorker(SingleJobWorker):
             return False
         await in_thread(self._require_disks)
         until_s = self.retention.until_s(entry)
+        # A retention is declared only once. When it has ended, the record is destroyed.
         if self.retention.years and mine.basis is None and now_s <= until_s:
             await self._submit_answer(RetainRecord(record, self.retention.basis, until_s))
             return True
+        # Unless the patient wants the record erased, the last copy of it must stay.
         if not is_member_or_successor(self._custodian.member, entry.custodian, self._ledger.state):
             await self._held_copies.abandon(record)
             is_erased = load_holders(self._ledger.state, record, entry).requested_ms is not None
@@ -288,6 +295,7 @@ class RecordErasureWorker(SingleJobWorker):
                 return True
         if not await self.before_destroying(record):
             return True
+        # The confirmation comes last, so the request stays open on the ledger if one of these steps fails.
         await in_thread(erase_search_index, self._data_keys, entry.patient)
         await in_thread(destroy_record, self._vault, self._data_keys, record)
         log.info("record %s was erased here at its patient's request", record.hex())

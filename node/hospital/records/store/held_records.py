@@ -11,6 +11,7 @@ categories, the role in a conversion, and the first and last day. A copy has its
 * The categories and labels of later corrections count for a version too. Otherwise the old version would stay readable.
 * ``together`` are the records whose denial also denies this one: its wholes and its parts, but not the other parts of
   its wholes. ``doubtful`` are those among them that only may be linked, because this member has lost a denied record.
+* A label is on the ledger as a keyed *tag*. A *mark* is a tag that says whose key was used (``records.labels``).
 * The ledger has no links. Other members fetch them from the custodian, and keep only those between that custodian's own
   records. A holder of a copy fetches them early, because a copy is read when the custodian is offline.
 
@@ -405,6 +406,8 @@ def find_label_key(data_keys: DataKeyStore, patient: bytes) -> bytes | None:
 # record (docs/spec/records.md).
 
 
+# From the lowest bit, 24 bits have the further categories and ``ConversionRoleFlags``. The first and the last day
+# follow. A category's bit is its position in ``CATEGORIES``. Pointers never change, so only append to that table.
 _CATEGORY_BITS = 24
 _DAY_BITS = 18
 _DAY_MASK = (1 << _DAY_BITS) - 1
@@ -573,6 +576,7 @@ class WholePartLinkService(PersistentPatientWorker):
         now_s = trio.current_time()
         if not isinstance(person, Patient):
             return True
+        # The patient's entry changes with each new record or rule. A holder gets more links than a mere reader.
         if last is not None and last.patient == person and last.as_holder >= as_holder and now_s < last.until_s:
             return True
         is_complete = await self._fetch(patient)

@@ -48,6 +48,7 @@ UNSAVED_MAX = 32
 _SEARCHED_MAX = 512
 _ID_BYTES = 32
 _PLACE_BITS = 16
+# Records are listed by rank: their place in the pages, or else this number plus their order of arrival.
 _AFTER_PAGES = 1 << 40
 
 Key = tuple[str, ...]

@@ -1,4 +1,11 @@
-"""``vault verify``: decrypts every record as its reader would, and restores damaged ones from a backup."""
+"""``vault verify``: decrypts every record as its reader would, and restores damaged ones from a backup.
+
+A damaged record is reported only if this member must still keep it, and it has not *returned*: been sent again as a
+later version. The operator *gives up* a record by listing it in ``lost-records.txt``.
+
+A *reopening* continues the ledger from an earlier block (``epochs.cuts``), and drops the later ones. So the store may
+have records that the ledger lacks, and may have carried out an erasure whose request the ledger has lost.
+"""
 
 from collections.abc import Callable, Collection, Iterator
 from contextlib import closing, suppress

@@ -3,6 +3,10 @@
 An exclusion of a record also covers its wholes and parts, and the same content under another id. Only the custodian
 knows which records these are, and it loses that knowledge with the record. So it then treats every record that may be
 one of them as if it were. Everything here blocks on the disk.
+
+A lost version still has its *outline*: what its entry and pointer on the ledger tell. Its *facts* are the digests by
+which ingest recognises it (``identity_index``). A record is closed with a lost one if it may be its whole or part
+(``_may_be_linked``), if it may be the same content (``_may_repeat``), or if it is the same converted fact.
 """
 
 from collections.abc import Callable, Iterable
@@ -23,6 +27,7 @@ from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError
 from node.ledger.contracts.record_state import load_versions
 
+# A lost record with only these categories is no report or letter, so no result or attachment is its part.
 _WITHOUT_PARTS = frozenset({"allergy", "condition", "immunization", "procedure", "medication", "device"})
 _LETTERS = frozenset({"document", "note"})
 _PART_TYPES = frozenset({"", "Binary", "DiagnosticReport", "DocumentReference", "Media", "Observation"})
@@ -147,9 +152,11 @@ def _may_repeat(own: LedgerRecordSummary, denied_version: _DeniedVersion) -> boo
 def _may_be_linked(
     own: LedgerRecordSummary, known: VersionDeduplicationFacts | None, denied_version: _DeniedVersion
 ) -> bool:
+    """Tell whether a record may be a whole or a part of a lost one. ``own`` and ``known`` describe that record."""
     lost = denied_version.outline
     if denied_version.has_links:
         return False
+    # A record of unknown content may be linked to anything, and any whole may have had the lost one as its part.
     if known is None or known.facts is None or known.facts.parts:
         return True
     # A part is not younger than its whole, in any time zone.

@@ -1,7 +1,25 @@
 """Decides whether a delivered resource repeats a stored record, corrects one, is new, or is unclear.
 
 Pure: no files, no network, no clock. Only ``decide_record_identity`` makes this decision. The table in
-docs/spec/ingest.md lists the rules.
+docs/spec/ingest.md lists the rules. ``DeduplicationKeys`` defines the fields that are compared. Here a ``document`` is
+any stored record, and ``new`` is the delivered resource. A decision has three steps:
+
+* Find its record: the one that the sender names (``_chosen``), that an update addresses (``_put``), or that its ids,
+  identifiers or content lead to (``_unaddressed``). Without one, the resource is new.
+* Compare it with that record (``_compared``): is it the same version, an older one or a newer one?
+* Ask instead of guessing, if it could bring back what the patient has excluded or erased (``_doubt``, ``_revealing``).
+
+The terms:
+
+* An *address* is a resource's type and id, with its server and sending system. Records of earlier releases have no
+  system. A *number* is a FHIR identifier, which the results of one order may share. *Names* are all of these.
+* An id is *lasting* if its sender always uses it for the same resource. Two lasting ids from one source are two things.
+  A file is *renumbered* if its ids are new each time, or only count its entries.
+* *Differences* count in how many of three respects two versions disagree: what, when and where.
+* The *order* says whether the resource is ``newer`` or ``older`` than its record. It is empty if nothing shows that.
+* A *stage* is a status as a number that rises from preliminary to final.
+
+``match_resources_to_records`` runs first, for a whole file, and gives each resource its ``Pairing``.
 """
 
 from collections import Counter, defaultdict
@@ -24,6 +42,9 @@ from node.formats.analysis.identity_keys import (
 from node.formats.fhir.extensions import DERIVED_SYSTEM
 from node.formats.fhir.search import DOCUMENT
 
+# ``different`` adds a record. ``moved`` does so too, and withdraws it from another patient's chart. ``corrected`` and
+# ``withdrawn`` add a version. ``erased`` stores nothing, because the patient has erased it. ``ask`` stores nothing
+# until the sender has answered. The API returns these values as ``answer``.
 IdentityVerdict = Literal["same", "older", "corrected", "withdrawn", "moved", "different", "nothing", "erased", "ask"]
 """``same`` and ``older`` add no version. ``nothing`` withdraws a resource that never came here."""
 
@@ -151,12 +172,14 @@ class DeduplicationDecision(NamedTuple):
     version: int = -1
 
 
+# ``ingest.service`` recognises this reason, and answers with ``record.ambiguous``.
 SEVERAL = "several records have this identifier"
 _ERASED = "the patient has erased it"
 _LATER = "a later version is here"
 _REPLACED = "a later document replaces it"
 _ELSEWHERE = "it is in another patient's chart"
 _HIDDEN = "the patient has excluded or erased a record that says the same"
+# The result of a search: the resource's record, or a final decision such as a question, or None if nothing fits.
 _Found = VersionedRecord | DeduplicationDecision | None
 
 
@@ -171,6 +194,7 @@ def decide_record_identity(
     ``existing`` must contain all records of the patient that have one of ``duplicate_lookup_keys``, and those that
     ``delivery_options`` names. ``elsewhere`` are records of other patients with one of its names.
     """
+    # A DocumentReference and its replacement are two records, so neither is a candidate for the other.
     linked = {each.record: each for each in existing if _is_linked(each, new, delivery_options)}
     shared = {each.record for each in (*existing, *elsewhere) if once_shared(each, new)}
     if delivery_options.record in shared:
@@ -376,6 +400,7 @@ def _put(
     delivery_options: DeliveryOptions,
 ) -> _Found:
     """Find the record that an update names. Without one, the update creates a record, as FHIR allows."""
+    # ``put`` is "id" or "identifier": by which of the two the update names its record.
     if delivery_options.put == "id":
         found = _best_first([each for each in existing if _has_id(each, new)], new)[:1]
         moved = [each for each in elsewhere if _has_id(each, new) and not each.newest.withdrawn]
@@ -411,6 +436,7 @@ def _unaddressed(
         return found or _doubt(apart, new, pairing)
     decision = _compared(found, new, DeliveryOptions(pairing=pairing))
     is_new_content = _version_with(found, new, ignores_links=True) is None
+    # A new content is dropped, or replaces another, only if it surely is a version of this record.
     is_dropped = decision.verdict == "older" and is_new_content and _is_same_system(found.newest, new)
     if (is_dropped or decision.verdict in ("corrected", "withdrawn")) and not _is_version(found, new, pairing):
         return _ask("it may be a version of this record, or another entry of the same order", [found])
@@ -713,6 +739,7 @@ def _compared(
     order = _order(document, new)
     if document.is_erased:
         return DeduplicationDecision("erased", record, _ERASED)
+    # If the sender has named the record, or calls this an update, a change need not say that it is a correction.
     is_told = bool(delivery_options.put or delivery_options.record)
     version = _repeated_version(document, new, delivery_options.pairing)
     if version == len(document.versions) - 1 or (new.withdrawn and before.withdrawn):
@@ -797,6 +824,7 @@ def _returned(
     is_old_message |= "" != new.address.name == document.versions[version].address.name != before.address.name
     if is_old_message or pairing.comes_again or not _is_same_system(before, new):
         return DeduplicationDecision("older", document.record, _LATER, version=version)
+    # A person or an earlier release has made the newest version. A resent message must not undo that unasked.
     if before.arrival != "delivery":
         return _ask("it equals an earlier version, which a person may have corrected; is it right again?", [document])
     if new.corrects and not before.withdrawn:
@@ -955,6 +983,9 @@ def _is_renumbered(resources: Sequence[DeduplicationKeys], candidates: Sequence[
 
     Then no id is known although contents are, or known ids stand for other things.
     """
+    # ``count`` is the resources with an id. Of these, ``owned`` have a known id, and ``equal`` a known content.
+    # ``strange`` ones have the id of a record about something else, and nothing shows which is newer.
+    # ``shifted`` ones are strange and have a known content, as when the entries of a file have moved by one.
     count = owned = equal = strange = shifted = 0
     for new, existing in zip(resources, candidates, strict=True):
         if not new.address.name:
@@ -995,10 +1026,15 @@ def _may_be(document: VersionedRecord, new: DeduplicationKeys) -> bool:
 
 
 def _is_apart(document: VersionedRecord, new: DeduplicationKeys) -> bool:
+    """Tell whether equal content proves nothing: the resource says nothing, and may have another id.
+
+    That never holds for an erased or excluded record, which must not come back under a new id.
+    """
     return _says_nothing(new) and _has_other_id(document, new) and not (document.is_erased or document.is_excluded)
 
 
 def _says_nothing(new: DeduplicationKeys) -> bool:
+    """Tell whether a resource has no code, text or day. A file has none either, but its bytes identify it."""
     return new.type not in ("", "Binary") and not (new.codes or new.words or new.day)
 
 
@@ -1053,6 +1089,7 @@ def _has_id(document: VersionedRecord, new: DeduplicationKeys) -> bool:
 
 
 def _has_other_id(document: VersionedRecord, new: DeduplicationKeys) -> bool:
+    """Tell whether both have an id. This does not compare them."""
     return bool(new.address.name) and any(each.name for each in document.addresses)
 
 
@@ -1099,6 +1136,7 @@ def _same_time(before: DeduplicationKeys, new: DeduplicationKeys) -> bool | None
 
 
 def _is_alike(document: VersionedRecord, new: DeduplicationKeys) -> bool:
+    """Tell whether both have one type and are about the same thing, and neither time nor site differs."""
     before = document.described
     if before.type != new.type or _differences(document, new):
         return False
@@ -1119,5 +1157,6 @@ def _is_named_alike(document: VersionedRecord, new: DeduplicationKeys) -> bool:
 
 
 def _advances(document: VersionedRecord, new: DeduplicationKeys) -> bool:
+    """Tell whether a resource has a later stage than its record, such as final after preliminary."""
     before = document.newest.stage
     return before is not None and new.stage is not None and new.stage > before

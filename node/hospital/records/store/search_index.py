@@ -86,6 +86,7 @@ _FIELDS_REVISION = 2
 """Raise it when ``search_fields_of`` returns something else for the same content."""
 _RELEASE = f"{version('caretrace')}+{crc32(msgspec.json.encode(DATES)):x}.{_FIELDS_REVISION}"
 """Pages of another release, or for other search parameters, are rebuilt."""
+# This metadata value is ``_origin`` as of the last pass over all patients. ``_EVERYBODY`` is the job for such a pass.
 _NOTE = "index for searches"
 _EVERYBODY = b""
 _WRITING = Lock()
@@ -151,6 +152,7 @@ class _ChartIndex:
 
 
 def _size(index_entries: Sequence[SearchIndexEntry]) -> tuple[int, int]:
+    """Return how many entries a page has, and how many of them have facts. If either changes, it is written again."""
     return len(index_entries), sum(index_entry.facts is not None for index_entry in index_entries)
 
 
@@ -195,6 +197,7 @@ class SearchIndex(Worker[bytes]):
         self._rows = INDEX_PAGES.open(held.data_keys).rows
         self._chart_indexes = BoundedCache[bytes, _ChartIndex](LINES_MAX)
         self._listing = Lock()
+        # Patients whose treatment was just declared. Their groups are built before the first reader needs them.
         self._admitted = set[bytes]()
 
     # --- Reading ------------------------------------------------------------------------------------------------------
