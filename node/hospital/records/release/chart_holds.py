@@ -3,6 +3,10 @@
 Holds are not on the ledger. The hospital signs each hold and sends it to all members. They apply it to their copies,
 and return it to a node that was restored from an older backup. Stored and signed names call a hold a "closure"
 (docs/spec/records.md, Chart holds).
+
+A hold's ``subject`` is a chart or a record. A chart's ``count`` is 0 after a freeze has ended, 1 during a freeze, and 2
+during a freeze that lets break-glass access through. A record's ``count`` is how many of its versions are blocked, from
+the first one on. Each member's newest hold on a subject counts.
 """
 
 import logging
@@ -177,6 +181,7 @@ class ChartHolds(Worker[str]):
     async def _close(
         self, subject: bytes, count: int, cause: ChangeAttribution | None, *, may_reopen: bool = True
     ) -> None:
+        """Store and send this member's hold, if its ``count`` changes. Only with ``may_reopen`` can the count fall."""
         context = self._context
         custodian = self._context.custodian
         others = self._others()

@@ -324,7 +324,7 @@ class RecordCopyService:
 
         Raises:
             RecordCopyError: the member may not hold it, or the patient has asked for its erasure or taken the copy
-            back.
+                back.
         """
         entry = RECORDS.get(self._context.state, record)
         holders = None if entry is None else load_holders(self._context.state, record, entry)

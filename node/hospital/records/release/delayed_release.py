@@ -113,8 +113,7 @@ class DelayedReleases:
 
         Raises:
             DelayedReleaseError: the record is not waiting here, the signer is not a clinician of this hospital, or the
-            ledger
-                refuses the release.
+                ledger refuses the release.
         """
         entry = RECORDS.get(self._context.state, record)
         is_own = entry is not None and is_member_or_successor(
@@ -138,8 +137,7 @@ class DelayedReleases:
         if version_in_force(state) < 1:
             await in_thread(_RELEASED.open(self._data_keys).put, record, did)
             return
-        # From version 1 on, the release is a transaction on the ledger, so that the patient sees who released the
-        # record.
+        # From version 1 on, the release is a transaction on the ledger, so that the patient sees who made it.
         call = ReleaseRecord(record, signing_key, signature)
         _, envelope = self._context.custodian.sign(now_ms // 1000 + RELEASE_LIFETIME_S, "record.released", call)
         (answer,) = await self._context.submit((envelope,))

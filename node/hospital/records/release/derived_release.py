@@ -1,4 +1,19 @@
-"""Finds what an original and its derived records mean for each other's release."""
+"""Finds what an original and its derived records mean for each other's release. ``policy_factory`` asks it.
+
+An *original* is a C-CDA document or an HL7 v2 message. Its *facts* become *derived records*, so both say the same, and
+a limit on one must reach the other. The derivation table (``store.derivation_table``) has a *row* for each original.
+Here, a parameter ``facts`` is something else: a record's categories, days, labels and links.
+
+* A derived record needs one of the originals that state it, and all from which it *quotes*, such as an earlier value.
+* It is tested once for each original, with what that original adds to its categories, days and labels (*widening*). An
+  *independent* record has got these from its context already. It takes only labels, and none if all are guessed.
+* An original *frees its allergies* if all its labels are guessed. A guess must not hide an allergy.
+* An *excerpt* is a part of an original's text. It may repeat any fact, so it also has the original's limits.
+* A *stand-in* is an allergy without the name of its substance, for readers who are excluded from its topic.
+* An original stays when the patient erases one of its facts, but then only she gets it.
+
+``release_policy`` explains the refusal codes, and docs/spec/conversion.md, Release, has the rules.
+"""
 
 from collections.abc import Callable
 from functools import cache, partial
@@ -30,6 +45,7 @@ ERASED = "record.erased"
 MISFILED = "record.misfiled"
 DAMAGED = "record.damaged"
 IN_DOUBT = "record.in_doubt"
+# An original with both categories counts as a summary of the whole patient.
 _SUMMARY_CATEGORIES = {"allergy", "medication"}
 _REPORTS = ("DiagnosticReport", "DocumentReference")
 
@@ -93,6 +109,7 @@ class DerivedRestrictionReader:
             return DerivedRecordRestrictions(is_for_patient_only=True) if is_erased_copy else NO_LIMITS
         parts = (each for each in facts.together if is_erasure_requested(self._state, each))
         is_for_patient_only = is_erased_copy or any(map(self._is_derived, parts))
+        # ``misfiled``: its sender has since said that one of its results was another patient's.
         return DerivedRecordRestrictions(MISFILED if converted.misfiled else "", is_for_patient_only)
 
     def _is_erased_in_own_record(self, version: bytes, newest: bytes, facts: RecordFacts) -> bool:
@@ -169,6 +186,7 @@ class DerivedRestrictionReader:
                 widened = self._through_original(record, kind, linked, original, known)
                 if is_excerpt_name(name) and not is_gap_notice_name(name):
                     # It may repeat a fact that the patient has excluded or erased, and has the days of all facts.
+                    # These are tuples, so the strictest wins: a refusal code, or else "for the patient only".
                     of_text = max(of_text, self.limits_of(original, entry, known))
                     together = tuple(dict.fromkeys((*widened.together, *known.together)))
                     widened = replace(widened, together=together, days=merge_record_facts((facts, known)).days)

@@ -42,6 +42,7 @@ ADULT_AGE = 18
 FRESH_S = 10.0
 """How long a response about a chart without new records is cached. A list asks once for each record."""
 _CACHED_RECORDS_MAX = 50_000
+# These labels name no sensitive topic: the ordinary levels of confidentiality, and the delay of ``delayed_release``.
 _NO_TOPICS = NOT_STRICT | {"TBOO"}
 
 
@@ -203,10 +204,12 @@ class GuardianRecordFilter:
             return was_registered_without_key(state, patient)
         appointment = DELEGATIONS.get(state, patient, guardian)
         assert appointment is not None, "a guardian has a delegation"
+        # An incomplete birth date is read both times in the way that hides more.
         was_minor = age_on(_day_of(appointment.time_ms), born, at_most=False) < ADULT_AGE
         return was_minor and age_on(_day_of(self._context.wall_ms()), born, at_most=True) >= self.topics_age
 
     def _may_be(self, record: bytes, entry: RecordEntry) -> bool:
+        """Tell by the ledger alone whether a record may be sensitive."""
         return bool(entry.tags) or GENETICS in load_record_facts(self._context.state, record, entry).categories
 
     def _is_closed(self, record: bytes, entry: RecordEntry, *, by_age: bool) -> bool:

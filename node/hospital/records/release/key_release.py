@@ -7,6 +7,10 @@
 Attack: a requester's node that skips all checks asks without a permit, for another member's access, after a revocation,
 or for a key before the ledger has recorded the read. So this member decides by its own ledger, and checks everything
 again at the moment of release.
+
+To *serve* a permit is to make that entry. A reader's node may *announce* its signed request before the ledger has it,
+so that the serving need not wait for another block. Short requests *gather*: they wait briefly for each other, to share
+a block. A permit with a ``case`` is break-glass access, which never waits for that.
 """
 
 import logging

@@ -1,4 +1,9 @@
-"""Finds the members whose release ignores standing denials, and gives raw HL7 v2 messages to other hospitals."""
+"""Finds the members whose release ignores standing denials, and gives raw HL7 v2 messages to other hospitals.
+
+A *standing denial* is an exception in a patient's consent that also binds declared treatments. Only a record's holder
+applies it, and the ledger does not (``node.ledger.contracts.standing_denials``). So the operator is warned of each
+hospital whose release lacks the service below. Nothing is refused because of it.
+"""
 
 from collections.abc import Sequence
 

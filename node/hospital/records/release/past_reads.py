@@ -1,4 +1,11 @@
-"""Finds reads that releases up to 0.8.0 served, and that today's rules refuse. All calls block on the disk."""
+"""Finds reads that releases up to 0.8.0 served, and that today's rules refuse. All calls block on the disk.
+
+The operator gets them as a list, each with a cause:
+
+* ``excepted``: a declared treatment opened a record that an exception in one of the patient's consents denied.
+* ``raw_message``: another hospital's practitioner read one of this member's HL7 v2 messages.
+* ``restricted``: this member's staff read another hospital's record, by a treatment that this member must not have.
+"""
 
 from collections.abc import Callable, Iterator
 from functools import cache
@@ -55,6 +62,7 @@ class PastReadFinder:
     def _cause_of(self, event: AccessPermitted, time_ms: int) -> str:
         state = self._ledger.state
         reader = PEOPLE.get(state, event.requester)
+        # Without a consent, an emergency or a study, a practitioner has read as the patient's delegate.
         if not isinstance(reader, Practitioner) or not (event.consent or event.case or event.study):
             return ""
         if not self._is_own(event.custodian):

@@ -1,4 +1,9 @@
-"""Decides whether a permit lets a record leave this member now: by its own ledger, and by its release policy."""
+"""Decides whether a permit lets a record leave this member now: by its own ledger, and by its release policy.
+
+A *permit* (``AccessEntry``) is the ledger's decision that a reader may read a record, and an *access* is its id.
+``peer`` is the member that presents it. There are two checks. ``require_wanted`` comes before the record is opened, and
+may wait. ``require_permitted`` never waits, so callers repeat it just before the key leaves.
+"""
 
 from collections.abc import Iterable, Sized
 from dataclasses import dataclass
@@ -33,6 +38,7 @@ from node.ledger.contracts.record_state import load_holders, serving_members
 from node.ledger.contracts.study_export import may_get_identified_record
 from node.ledger.views.disclosure import StateWithDisclosurePermits
 
+# A study may have only the record's *view*: the de-identified extract that its holder builds.
 VIEW_ONLY = "study.view_only"
 
 _DENIED_BY_MORE = "the patient's consents do not permit this read (the custodian checks more than the ledger does)"
@@ -110,6 +116,7 @@ class PermitChecker:
         if self._context.member not in serving_members(state, load_holders(state, access.record, record)):
             raise ReleaseRefusedError("access.not_custodian", "this member does not hold the record")
         time_s = self._context.ledger.head.header.time_ms // 1000
+        # A hospital reads to defend a legal claim. That needs no consent, so a revoked copy counts too.
         if access.consent == BY_CLAIM:
             if not is_member_or_successor(self._context.member, access.member, state):
                 raise ReleaseRefusedError(
@@ -140,6 +147,7 @@ class PermitChecker:
         def refusal() -> str:
             return permit_refusal_code(state, access, record, now_ms) or place.policy.for_permit(state, access, now_ms)
 
+        # Records that no rule can tell apart share one decision (``release_classes``).
         if classes is None or access.study:
             code = refusal()
         else:

@@ -218,6 +218,7 @@ class ReleasePolicyFactory:
             restrictions = restrictions_of(entry.patient)
             limits = derivations.limits_of(record, entry, facts)
             closed = limits.refusal_code or self._why_closed(record, entry, restrictions)
+            # None: it is no original. Empty: an original that other hospitals may get. Else their refusal code.
             closed_to_others = None
             if limits.withdrawn_from:
                 closed_to_others = self._messages.refusal_of_withdrawn_excerpt(state, limits.withdrawn_from) or None
@@ -252,10 +253,12 @@ class ReleasePolicyFactory:
         )
 
     def _why_closed(self, record: bytes, entry: RecordEntry, restrictions: ChartRestrictions) -> str:
+        """Return the code with which this member refuses a record to everybody; empty if it does not."""
         if self._is_misfiled(record):
             return MISFILED
         if restrictions.has_freeze and self.holds.is_frozen(entry.patient, entry.custodian):
             return FROZEN
+        # A patient with a key can consent again after her opt-out, so ``release_policy`` decides about her records.
         if restrictions.objected_ms is not None and is_unclaimed_patient(self._context.state, entry.patient):
             return OBJECTED
         return ""
@@ -269,6 +272,7 @@ class ReleasePolicyFactory:
         move = self._provenance.record_move(versions[0]) if len(versions) > 1 else None
         if move is None or not move.result or move.version not in versions:
             return False
+        # That is every version up to the one that has moved, and the withdrawal that follows it.
         return record in versions[: versions.index(move.version) + 2]
 
     def _tags_of(self, record: bytes, together: Sequence[bytes]) -> frozenset[bytes]:

@@ -91,6 +91,7 @@ class ReleasedKeys(Value, frozen=True, tag="keys"):
 
 KEY_REQUEST: Form[RecordKeyRequest] = Form(RecordKeyRequest, 64)
 KEY_ANSWER: Form[ReleasedKey | PeerRefusal] = Form(ReleasedKey | PeerRefusal, 1024)
+# The number in a ``Form`` limits a message's bytes. An id takes 34: its own 32, and 2 for the encoding.
 KEYS_REQUEST: Form[RecordKeysRequest] = Form(RecordKeysRequest, READS_MAX * 34 + 64)
 KEYS_ANSWER: Form[ReleasedKeys | PeerRefusal] = Form(
     ReleasedKeys | PeerRefusal, CONTENTS_BYTES_MAX + DESCRIPTIONS_BYTES_MAX + READS_MAX * 512

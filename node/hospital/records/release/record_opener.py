@@ -241,6 +241,7 @@ class RecordOpener:
             done.set()
 
         async def ends_quickly() -> bool:
+            """Wait as long as the threads open records fast. Return True once one has finished, and False if slow."""
             before = -SLOW_STORE_RECORDS
             while not done.is_set() and len(found) >= before + SLOW_STORE_RECORDS:
                 before = len(found)

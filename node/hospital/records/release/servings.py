@@ -1,4 +1,9 @@
-"""Records each release of a key: the first under a permit on the ledger, and further ones in the access log."""
+"""Records each release of a key: the first under a permit on the ledger, and further ones in the access log.
+
+A *serving* is the transaction that says that this member serves a permit. From ``begin`` until its key leaves, a permit
+is *unreleased*. ``log_repeats`` ends that, and logs the release of every permit that was not unreleased. So each
+release has a trace: the first has the serving, and each later one its entry in the access log.
+"""
 
 import logging
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
