@@ -1,4 +1,13 @@
-"""One patient's chart during an ingest request: finds the records that a resource may repeat or correct."""
+"""One patient's chart during an ingest request: finds the records that a resource may repeat or correct.
+
+``planner`` explains facts, topics, wholes and parts. In this module:
+
+* A *document* is any record with all its versions (``VersionedRecord``), and not only a letter.
+* A version is *pending* until the ledger has decided about it, and *planned* while the request has not stored it.
+* A *key* is a role and a keyed digest, such as ``("name", digest)`` (``store.identity_index``). The roles "part",
+  "whole", "follows" and "replaces" list the records that refer to that name in this way.
+* A label is *lifted* if it says nothing about the record's parts, for example because it has come up from one of them.
+"""
 
 from collections.abc import Callable, Iterable
 from functools import cached_property, lru_cache

@@ -149,6 +149,7 @@ class _LabelPropagation:
 
     def up(self, part: str, whole: str) -> None:
         """Give a whole the labels of its part."""
+        # ``NOT_STRICT`` are the ordinary levels of confidentiality, such as ``N``. They are never passed on.
         if given := self._topics(part).all - NOT_STRICT:
             self._give(whole, given, goes_up=True)
 
@@ -156,6 +157,7 @@ class _LabelPropagation:
         """Give a part the labels that its whole has by itself."""
         own = self._topics(whole)
         if given := own.all - own.lifted - NOT_STRICT:
+            # ``genetics`` goes down only from a result or a report, or to an attached file.
             is_genetic = self._relations.type(whole) in RESULTS or self._relations.type(part) == "Binary"
             self._give(part, given if is_genetic else given - {GENETICS}, goes_up=False)
 

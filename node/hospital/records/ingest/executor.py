@@ -73,6 +73,7 @@ log = logging.getLogger("caretrace.custody")
 
 COMMIT_S = 20.0
 """How long a correction waits until the ledger has the record that it corrects."""
+# A version remembers so many further addresses under which it came, and learns no names once it has more than 128.
 ALIASES_MAX = 4
 NAMES_MAX = 128
 
@@ -244,6 +245,7 @@ class IngestExecutor:
         content = self._content(version)
         if metadata.withdraws and not facts.withdrawn:
             content = self._marked_content(version, entry, as_entered_in_error)
+            # ``DerivationTable.sources_of`` reads the digest behind the space.
             facts = changed(facts, content=f"withdrawn {facts.content}", withdrawn=True, corrects=True)
         elif supersedes:
             content = self._marked_content(version, entry, as_superseded)
@@ -491,6 +493,7 @@ class IngestExecutor:
             await self.block_former_document(
                 chart_records, shared.record, document.described.address.name, right_patient
             )
+        # The count includes the withdrawal that is about to be added, because that repeats the content.
         await self.block_misfiled(chart_records, versions, len(versions) + is_current, right_patient)
         metadata = RecordMetadata(patient=chart_records.patient, categories=(), withdraws=True)
         done = await self.register_again(chart_records, record, metadata) if is_current else None
@@ -565,6 +568,7 @@ class IngestExecutor:
         stricter: Mapping[str, tuple[UploadedRecord, bytes]],
         size_bytes: int,
     ) -> IngestResult:
+        """Return a step's result. ``made`` is its new version, and ``stricter`` are the versions of ``_tighten``."""
         decision = step.decision
         first = ids.get(step.record, step.record)
         amends = step.metadata.amends

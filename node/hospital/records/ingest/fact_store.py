@@ -3,6 +3,9 @@
 The facts of each version of a record are keyed digests. They are stored encrypted beside the data keys, so every backup
 has them. They stay after an erasure, or the next import would bring the record back. For records of earlier releases,
 the node writes them in the background, or when the next delivery for their patient arrives.
+
+Facts that were read from a stored content have no sending system, so an empty ``address.system`` marks such an *old*
+record. ``DeduplicationKeys`` defines the fields, and ``store.identity_index`` finds records by them.
 """
 
 import json
@@ -82,6 +85,7 @@ _ORIGIN = "index of facts"
 _COMPLETE = b"\x02"
 """The value under ``ALL_READ``. Release 0.5.0 stored 1, also if it had skipped the records of missing blocks."""
 
+# These find a resource in another patient's chart. They have nothing to do with a record's pointer on the ledger.
 _POINTERS = ValueFamily(
     "record called ",
     Key[bytes]("digests of a resource's id"),

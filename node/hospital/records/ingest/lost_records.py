@@ -31,6 +31,7 @@ from node.ledger.contracts.record_state import load_holders, load_versions, memb
 from node.ledger.views.rendering import walk_linked_list
 from storage.ledger import Ledger
 
+# If a content's clinical time is this much after a lost record's registration, but less than a day, it is another one.
 _CLOCKS_APART_MS = 300_000
 _DAY_MS = 86_400_000
 

@@ -76,6 +76,7 @@ ADDING = frozenset({"different", "moved"})
 CORRECTING = frozenset({"corrected", "withdrawn"})
 REPEATING = frozenset({"same", "older"})
 _TWINS_OPENED_MAX = 5
+# The reason of a correction that fills a lost record. ``_decide`` recognises a filling by it.
 _WAS_LOST = "this member had lost its content"
 _ANY_RECORD = IdKind.RECORD.id(bytes(32))
 
@@ -379,6 +380,7 @@ class IngestPlanner:
         if self._repeats_lost(facts, decision) or self._renews_lost(delivery, decision):
             decision = DeduplicationDecision("corrected", decision.record, _WAS_LOST)
         self._require_version(delivery, decision, place)
+        # Only a resource that is new and refers to no erased record may fill a lost one.
         if self._lost and decision == DeduplicationDecision("different", why=decision.why):
             decision = self._filling(step) or decision
         step.decision = decision
@@ -468,6 +470,8 @@ class IngestPlanner:
                 raise IngestEntryError("record.not_found", f"there is no record {record}", place)
             record = self._fact_store.first_of(version)
         target = self._chart_records.digest(f"{facts.type}?identifier={how.target}") if how.target else ""
+        # Callers set ``is_checked`` for a content that was just read from its source. ``record_identity`` calls that
+        # ``is_live``, and takes ``is_checked`` to mean that the sender has named the version that it replaces.
         how = structs.replace(how, is_live=how.is_checked)
         return structs.replace(how, pairing=pairing, record=record, target=target, is_checked=bool(delivery.if_version))
 
@@ -611,6 +615,8 @@ class IngestPlanner:
             ):
                 # It comes from another patient's chart, and this patient has it already.
                 step.inherited |= self._topics_of(self._fact_store.first_of(IdKind.RECORD.parse(named)))
+            # A *lifted* label does not go down to the record's parts. These are the labels that a Composition only
+            # mentions, those that were lifted before and are not stated now, and those that are only inherited.
             kept_up = self._fact_store.lifted_in(step.delivery.resource) if step.topics else ()
             lifted = {each for each in step.topics if self._chart_records.digest(each) in kept_up}
             lifted |= (before.lifted - step.topics) | (step.inherited - before.all - step.topics)
@@ -635,6 +641,7 @@ def _is_redacted_allergy(delivery: IngestItem) -> bool:
     """Such a copy resembles its allergy, whose labels it must not inherit."""
     if delivery.facts.address.system != DERIVED_SYSTEM:
         return False
+    # ``conversion.planning.deliveries`` tags a derived record with the format of its original.
     return "fhir" in values_at(delivery.resource or {}, "meta.tag.code")
 
 

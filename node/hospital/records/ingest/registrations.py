@@ -230,6 +230,7 @@ class RecordRegistrationWorker(Worker[bytes]):
             for key, answer in zip(keys, answers, strict=True):
                 # After a rescan, the worker may have been faster.
                 if isinstance(answer, bytes) or RECORDS.get(self._context.state, key):
+                    # It is pending, and no height equals -1, so the worker's next turn looks at it.
                     self._pending_at[key] = -1
                 else:
                     await self._discard(key)
