@@ -40,6 +40,7 @@ from node.ledger.contracts.entries import CONSENTS, RECORDS
 
 log = logging.getLogger("caretrace.custody")
 
+# After a key was used, its new label may take this long to reach the ledger. Until then, the key is not destroyed.
 LANDING_S = 600
 AGAIN_S = 30.0
 RESCAN_S = 24 * 3600.0
@@ -88,6 +89,8 @@ class LabelKeyStore(Worker[bytes]):
         standing = await self.usage(patient, key)
         if standing == "known":
             return key
+        # ``usage.LabelUsage`` explains the values. A key that no label shows is safe only while no rule has labels. If
+        # records have labels and no key is here, another member may still have theirs, so none is created.
         if self.is_key_creator(patient) and (standing == "nothing" or (key is not None and standing == "records")):
             return await self.get_or_create(patient)
         return None

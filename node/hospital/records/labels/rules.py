@@ -2,6 +2,14 @@
 
 A rule must cover every hospital's key, and tell excluded hospitals nothing. The patient's hospital writes it with the
 patient's label key.
+
+``service`` explains labels, tags, keys and marks. A client's *draft* has a *placeholder* for each label. Each becomes
+its tag under the patient's key. As far as there is *room*, the provision also gets the tags under the other hospitals'
+keys, which have an *index* each, and a mark that lists these indexes.
+
+A denial gets no tags under the keys of the hospitals that it names (``blind``), because they could read its topic.
+*Fillers* are tags that make all denials equally long. A *general* label includes narrower ones, as ``BH``
+(behavioural health) includes ``SUD``.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -157,9 +165,11 @@ class LabelPlaceholderResolver:
         tags = {self._tags[label] for label in labels}
         earlier = (member for denial, named in self._denials if not tags.isdisjoint(denial.tags) for member in named)
         blind = set(self._key_indexes_of((*members, *earlier)))
+        # This mark spares the records that have only an ordinary level of confidentiality, such as ``N``.
         spares = (SPARES_ORDINARY,) if NOT_STRICT.isdisjoint(labels) and len(labels) < room - 1 else ()
         room -= len(spares)
         # Attack: an excluded hospital counts the tags, and only behavioural health has eleven.
+        # So round their number up to a multiple of ``PADDED_TAGS``.
         padded = min(room - 1, -(-len(labels) // PADDED_TAGS) * PADDED_TAGS)
         fillers = tuple(
             label_tag(self._key, f"{'+'.join(labels)}/rule/{place}") for place in range(len(labels), padded)

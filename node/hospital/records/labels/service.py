@@ -560,6 +560,7 @@ class LabelTagService:
             except PeerUnreachableError:
                 silent.append(member)
                 continue
+            # Only the keeper, who is the first member, may answer with a hospital's own key, and only on request.
             if key is None or (
                 len(key) != LABEL_KEY_BYTES and not (is_hospital_label_key(key) and takes_own and number == 0)
             ):
@@ -595,6 +596,7 @@ class LabelTagService:
         self, member: str, request: LabelKeyRequest | HospitalLabelKeyRequest | LabelRuleTagsPeerRequest
     ) -> LabelKeyResponse | RuleTagsPeerResponse | PeerRefusal | None:
         """Return a member's response; None if it is malformed."""
+        # From version 3 on, the other member first waits until the ledger has recorded the release of its key.
         waits_for_connection = version_in_force(self._context.state) >= 3 and not isinstance(
             request, LabelRuleTagsPeerRequest
         )

@@ -1,4 +1,12 @@
-"""Computes and reads the keyed tags that stand for sensitivity labels on the ledger. It does no I/O."""
+"""Computes and reads the keyed tags that stand for sensitivity labels on the ledger. It does no I/O.
+
+``service`` explains the keys. A hospital's key is derived from the patient's, and a record that was labelled with it
+also has its *mark*: a tag with the public id of the patient's key (the *family*) and the hospital's index.
+``HIDDEN_MARK`` says that a record has inherited a label which its custodian cannot read.
+
+A *group* is the tags by which a rule may name one label of a record. ``NOT_STRICT`` are the ordinary levels of
+confidentiality, such as ``N``. Tags stay on the ledger, so never change how one is computed.
+"""
 
 import hmac
 from collections.abc import Collection, Container, Iterable

@@ -20,6 +20,8 @@ from node.ledger.contracts.signers import DELEGATES, active_members_or_successor
 from node.ledger.contracts.standing_denials import find_standing_denials
 from node.ledger.views.rendering import walk_linked_list
 
+# ``nothing``: the patient has no labels. ``records``: only records have some. ``rules``: a consent or an exclusion has
+# some. In the last two cases, no label that counts was made with the key in question.
 LabelUsage = Literal["nothing", "records", "rules", "known"]
 """What has labels; ``known`` means that one of them was made with the key in question."""
 
