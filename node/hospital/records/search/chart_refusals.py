@@ -3,6 +3,9 @@
 Loading a record's policy reads several rows, which is too slow for 20,000 results. So the policy decides once for each
 *class*: records with the same categories and labels, in the same periods of the patient's rules. A record is decided
 *alone* if more than its class can close it: a rule that names it, an erasure, or an original.
+
+A refusal is *silent* if no gap may mention it, as after an exclusion (``release_policy.SILENT``). A *group* has the
+versions that are alike apart from their days (``store.chart_groups``). The constructor decides all classes.
 """
 
 from bisect import bisect_left, bisect_right
@@ -108,6 +111,7 @@ class ChartRefusals:
         starts = [span_of_days(day, day)[0] for day in named_days]
         ends = [span_of_days(day, day)[1] for day in named_days]
 
+        # Two time ranges are alike to the rules if their starts, and their ends, lie between the same named days.
         @cache
         def periods_of(span: Span) -> Hashable:
             start, end = span

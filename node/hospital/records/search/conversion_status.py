@@ -1,4 +1,13 @@
-"""Tells searches and charts which facts a reader gets only from an original, and which derived records are withheld."""
+"""Tells searches and charts which facts a reader gets only from an original, and which derived records are withheld.
+
+An *original* is a C-CDA document or an HL7 v2 message, and its *row* is its state in the derivation table
+(``store.derivation_table``). A type is *unconverted* for a reader if the original has facts of it that the reader does
+not get as derived records: because of a gap in the conversion, or because such a record is refused.
+
+A refusal is a code of ``release.release_policy``, or empty. ``RAW_MESSAGE`` means that the patient's rules permit a
+fully converted message, but that it stays in its hospital. A ``SILENT`` refusal must leave no gap, which would reveal
+the record.
+"""
 
 import logging
 from collections.abc import Callable, Container, Hashable, Sequence
@@ -41,6 +50,7 @@ log = logging.getLogger("caretrace.custody")
 ORIGINALS_MAX = 1024
 WITHHELD_MAX = 65_536
 TIMEOUT_S = 3.0
+# The FHIR types that an original has in the search index. The empty one is a content that is no resource.
 TYPES_OF_ORIGINALS = ("", "Composition", "DocumentReference")
 
 

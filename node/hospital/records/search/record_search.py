@@ -6,6 +6,18 @@ reads the records, so that each one is in the patient's trail. A record of anoth
 hold facts of the wanted type, so that the reader learns what was not searched.
 
 For a chart summary, it discloses on the same terms which records are paperwork, and which have lasting facts.
+
+* A *position* is a record's place in the order of a search, the lowest first. It is the time to sort by in
+  milliseconds, negated for a descending order. Equal positions are sorted by the record's id, its ``name``.
+* Decrypting is slow. So a *candidate* waits in a heap at the lowest position that it can have. When it reaches the top,
+  its days and then its content are read, and it goes back with a more exact position, until it is *placed*.
+* An entry's ``facts`` are its FHIR type and dates (``store.search_index``). *Knowledge* gives a record's off-ledger
+  categories, labels and links. With ``_no_knowledge``, a decision is cheap, and uses the ledger's facts instead.
+* A record is *offered* if the reader may read it. Of the others, those with a ``SILENT`` code are left out. The rest
+  are *withheld*: they are named, so that the reader learns that the result is incomplete.
+* A *letter* has the category document or note. A *poll* asks what has changed since some time. An *orphan* is refused
+  because its conversion is lost or unfinished, and is named like an offered record.
+* For a custodian that does not answer, ``_by_ledger`` guesses by categories and years.
 """
 
 import heapq
@@ -729,6 +741,7 @@ class RecordSearchService:
             each = heapq.heappop(waiting)
             index_entry = each.index_entry
             record = index_entry.record
+            # Place it more exactly if that needs no content, or if the reader may get it or must learn of it.
             if not each.is_placed and (
                 index_entry.facts
                 or _needs_days(index_entry, timing)
@@ -748,6 +761,7 @@ class RecordSearchService:
                 continue
             if not refusal(record, known) or conversions.is_orphan(record):
                 kind = facts.kind if facts else None
+                # The empty type is a content that is no FHIR resource, such as an HL7 v2 message.
                 if kind == "" and self._is_closed_message(policies.of_record(record, known(record)), request.reader):
                     kind = CLOSED_MESSAGE
                 found.append(RecordSearchHit(each.position, record, kind))
@@ -844,6 +858,7 @@ class RecordSearchService:
         if not isinstance(reader, Practitioner) or enrolment_refusal_code(reader, now_ms // 1000, state):
             return lambda _record, _known: DENIED
         decisions = SearchDecisions(self._context, self._held, policies, request.patient, request.reader)
+        # Every version has a DocumentReference of its own, so a search for that type finds replaced ones too.
         has_all_versions = isinstance(request, RecordSearchRequest) and request.kind == DOCUMENT
         # A search by id has chosen its versions before it got its height.
         takes_any_version = has_all_versions or (isinstance(request, RecordSearchRequest) and bool(request.records))
