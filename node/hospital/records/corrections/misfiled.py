@@ -1,4 +1,12 @@
-"""Corrects records that were mixed up: stored twice, merged, wrongly replaced, or in the wrong chart."""
+"""Corrects records that were mixed up: stored twice, merged, wrongly replaced, or in the wrong chart.
+
+``IngestMistakeReviewer`` serves ``caretrace record review``. It finds the *mixups* in one chart, which
+docs/spec/ingest.md lists with their corrections. ``MrnMover`` moves an MRN's records to the right patient.
+
+A registered version never changes, so each correction adds versions or records. Each can be repeated after an
+interruption. Records of earlier releases are *old*: their facts have no ``address.system``. ``store.record_identity``
+explains the verdicts, addresses and numbers.
+"""
 
 import logging
 import re
@@ -67,10 +75,11 @@ log = logging.getLogger("caretrace.custody")
 
 
 # --- Doubles, replaced results and lost labels ------------------------------------------------------------------------
-# Earlier releases have made these. To find them, the node asks ``decide`` again about what is stored. The functions
-# that are not async block on the disk.
+# Earlier releases have made these. To find them, the node asks ``decide_record_identity`` again about what is stored.
+# The functions that are not async block on the disk.
 
 
+# The order in which the kinds of ``IngestMistake`` are corrected. After a round with a change, the search is repeated.
 _ROUNDS = (("merged", "replaced"), ("double", "erased", "moved"), ("labels",), ("outdated", "number"), ("medicine",))
 _SAME_RECORD = frozenset({"same", "older", "corrected", "withdrawn"})
 
@@ -463,6 +472,7 @@ _LINK = re.compile(f"{RECORD_URN}({IdKind.RECORD.prefix}{DIGIT}+)".encode())
 _UUID = re.compile(rb'"urn:uuid:([^"]+)"')
 _RECORDS_MAX = 1 << 40
 _UNREADABLE = (BlobError, SealError, BlobDamagedError, BlobNotFoundError, FhirError)
+# After these errors, the record is blocked in the wrong chart, and the move goes on. Any other ends the request.
 _ONLY_THIS_RECORD = ("record.erased", "record.unclear", "record.too_large", "record.not_held")
 
 
@@ -625,6 +635,8 @@ class MrnMover:
             # The renumbering itself may have been the mistake, so a person decides.
             doubtful = wrong | self._components.provenance.digests(known.renumberings(request.numbers, source))
             for record, came_by in self._records_of(source).items():
+                # ``came_by`` are the MRNs under which a record arrived. It moves if they include a wrong one and none
+                # that stays. It stays if they include one that stays and no doubtful one. Otherwise a person decides.
                 if self._is_begun(record) or (came_by & wrong and not came_by & own):
                     plan.moving.append(record)
                 elif came_by & doubtful or not came_by & own:
@@ -667,6 +679,7 @@ class MrnMover:
         return known.is_erased(newest) or (is_withdrawn and not self._is_begun(record))
 
     def _is_closed(self, versions: Sequence[bytes]) -> bool:
+        """Tell whether no version of a record can be read: it is blocked as misfiled, or all its keys are gone."""
         return self._components.holds.is_misfiled(versions[-1]) or not any(
             map(self._components.fact_store.data_keys.has, versions)
         )
@@ -689,6 +702,7 @@ class MrnMover:
         return []
 
     def _is_begun(self, record: bytes) -> bool:
+        """Tell whether a request has begun to move a record, and has not stored its new id."""
         move = self._components.provenance.record_move(record)
         return move is not None and not move.result
 
