@@ -29,10 +29,13 @@ class ConversionCache:
         self._conversions = {parsed.content: parsed.conversions} if parsed and parsed.settings is settings else {}
         self._resources = {parsed.content: parsed.resource} if parsed else {}
         self._guessed_topics = dict[bytes, set[str]]()
+        # The labels that the content itself states. ``find_unexplained`` collects them.
         self.senders_labels = set[str]()
         self.settings = settings
         self.keys_by_content = dict[bytes, DeduplicationKeys]()
+        # Whether a plan has classified the facts that get no new record. That is needed only once.
         self.are_facts_classified = False
+        # A step sets this if the originals that were converted before this one, in the same run, must be planned again.
         self.outdates_earlier_plans = False
 
     def convert(self, content: bytes) -> list[Conversion]:
@@ -58,6 +61,7 @@ class ConversionCache:
             self._guessed_topics[content] = set[str]().union(*classify(resource), *contexts)
             self.senders_labels.update(labels_with_attachments(resource))
         guessed = self._guessed_topics[content]
+        # Classifying is slow, so stop as soon as every topic is explained.
         while facts and not topics <= guessed | self.senders_labels:
             derived = parse_resource(encode_resource(facts.pop().resource))
             categories, labels = classify(derived)

@@ -126,6 +126,7 @@ class RecordConverter:
             ):
                 return row
             outdated = list[bytes]()
+            # The list grows while it is read, by the other originals that each conversion affects.
             for place, each in enumerate(waiting):
                 cache = ConversionCache(parsed if each == first else None, self._components.held.conversion_settings)
                 waiting += await self._convert_one(entry.patient, each, cache) - {*waiting}
@@ -202,6 +203,7 @@ class RecordConverter:
             if refusal := await await_acceptance_or_refusal(
                 components.ledger, components.commits, transaction, COMMIT_S
             ):
+                # Here and below, such a code means that the ledger has not decided, so the job is repeated.
                 if refusal[0].startswith("tx."):
                     raise IngestError(IngestErrorKind.TIMED_OUT, *refusal)
                 kinds = {kind for kind, each in made if each and each.transaction == transaction}
@@ -450,6 +452,7 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
         return all(results + [await self._convert(original, again=True) for original in outdated])
 
     def _is_erased_alone(self, version: bytes) -> bool:
+        """Tell whether the patient has erased a version, but not the newest version of its record."""
         is_erased = self._components.fact_store.is_erased
         return is_erased(version) and not is_erased(load_versions(self._context.state, version)[-1])
 

@@ -38,9 +38,11 @@ class OriginalTopics:
         """Return what a fact's context says about it. No reader may miss an allergy because of a guess."""
         guessed = set[str]()
         inherited = self.stated & self.labels
+        # An allergy gets only the stated labels. Other facts also get the topics that are guessed for their context.
         if not fact.is_about_allergy or fact.inherits_labels:
             guessed = {*conversion.topics, *fact.topics}.difference(self.denied)
             inherited = self.stated
+            # It may reveal any topic of its original, or has a code without a name, whose topic cannot be judged.
             if fact.needs_all_labels:
                 inherited |= self.labels | (self.categories & {GENETICS})
         topics = guessed | inherited

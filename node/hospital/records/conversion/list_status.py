@@ -16,6 +16,7 @@ from node.formats.fhir.extensions import LIST, OMITTED
 from node.hospital.records.store.derivation_rules import SourceFactStatement
 
 LIST_HISTORY = "List/"
+# A medicine with one of these statuses has not ended, so a later list can omit it.
 OPEN_STATUSES = ("active", "on-hold", "unknown")
 
 
@@ -41,6 +42,7 @@ def encode_snapshot(
     """Return what an original lists of one subject."""
     lists = [each for each in conversion.lists if each.subject == subject]
     facts = [each for each in conversion.facts if each.listed in lists and each.has_content and not each.is_excerpt]
+    # What she took at admission, or was given during a stay, does not say what she takes now.
     current = [each for each in facts if each.listed and each.listed.kind not in ("admission", "administered")]
     snapshot = ListSnapshot(
         kind=next((each.kind for each in lists if each.is_complete and not is_restricted), ""),

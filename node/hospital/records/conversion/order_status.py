@@ -1,6 +1,15 @@
 """Decides the status of a prescription whose order a later message stops, holds, releases or changes. Pure.
 
 Each order number has a history in the derivation table. Its statements have no content, so they become no record.
+
+An *event* is what one message says about an order, which has a placer's and a filler's number. It has three forms:
+
+* With no status, it *prescribes* its product.
+* With a status and no product, it is for the whole order. It came in an ORC without an RXE (the medicine's segment).
+* With a status and a product, it has a *target*: that product, or the order's only one if the sender has changed it.
+
+Statements with the same rank are simultaneous (``store.derivation_rules``). A *change* of the product is two such
+events: the prescription of the new product, and ``stopped`` with the new product, whose target is the old one.
 """
 
 from collections.abc import Iterable, Iterator
@@ -122,6 +131,7 @@ def _find_targets(events: _Events) -> Iterator[tuple[SourceFactStatement, str]]:
     for _, group in groupby(events, lambda each: each.rank):
         simultaneous = {each: events[each] for each in group}
         prescribed = {each.product for each in simultaneous.values() if not each.status}
+        # The order has one product, and no event of this moment names it.
         may_mean_other = len(products) == 1 and products.isdisjoint(
             each.product for each in simultaneous.values() if each.product
         )

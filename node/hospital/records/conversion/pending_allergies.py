@@ -1,6 +1,10 @@
 """Finds the allergies that a guessed label hides until their conversion is committed.
 
 The answer is the same for all readers, so it reveals no exclusion.
+
+An original or an allergy in FHIR is closed to readers who are excluded from one of its labels. If that label is only
+guessed, the conversion gives them the allergy without the sensitive words. Until then, they get a gap: ``copying``
+while the conversion is under way, and ``refused`` if the ledger does not let this member add the record.
 """
 
 import logging
@@ -125,6 +129,7 @@ class PendingAllergies:
             return row.frees_allergies and row.has_refused_allergy
         entry = require_record(components.ledger.state, version)
         if role := table.role_of(entry):
+            # With ``LABELLED`` too, the sender or a person has set the label, and no conversion frees the allergy.
             return role == ConversionRoleFlags.ORIGINAL
         if not is_fhir_allergy(components, version):
             return False

@@ -1,6 +1,16 @@
 """Enters one original's statements into the derivation table, and plans what happens to its derived records.
 
 Planning compares the table with the chart, so it can be repeated after any interruption. It blocks on the disk.
+
+A *fact* is one allergy, result or the like. Its *history* has each original's *statement* about it, and
+``store.derivation_rules`` decides which one counts. A plan has five phases, which share a ``planning.workspace``:
+
+* Retire all that this original has stated before. What it still says is entered again below.
+* Drop or change facts because of replaced documents, retractions and cancellations, and then name those that are left.
+* Add the marks that other originals cause, such as a stop or an omission from a list. Then enter the statements, whose
+  digests include these marks.
+* Add what a fact quotes from other originals. That needs the entered statements.
+* Resolve each history, plan the deliveries and withdrawals, and store all rows in one transaction.
 """
 
 from node.formats.analysis.contents import starts_like_hl7v2
@@ -41,6 +51,7 @@ def plan_conversion(workspace: PlanningWorkspace) -> ConversionPlan | None:
     if row.version != workspace.newest:
         row.independent = set()
         row.beside_genetics = set()
+    # The version whose conversion was completed before this one came; empty if there is none.
     last_done = row.version if row.is_done and row.version != workspace.newest else b""
     row.version = workspace.newest
     row.is_message = starts_like_hl7v2(content) if content else None
@@ -66,6 +77,7 @@ def plan_conversion(workspace: PlanningWorkspace) -> ConversionPlan | None:
     for conversion, names in named:
         mark_cancelled_results(workspace, conversion, names, scope)
         enter_conversion(workspace, conversion, names, scope)
+        # Only the order's history shows whether an order is unknown, so ``enter_orders`` adds that gap.
         row.gaps += sorted({*conversion.gaps} - {UNKNOWN_ORDER})
         row.copied_gaps |= conversion.copied_gaps
     retire_outdated_excerpts(workspace, named)
@@ -99,6 +111,7 @@ def _convert(workspace: PlanningWorkspace, content: bytes, system: str) -> list[
         return convert_fhir_allergy(workspace, content)
     find_stated_topics(workspace, content)
     conversions = workspace.cache.convert(content)
+    # The EHR may have stopped a medicine since this document was written.
     if system == EHR_SYSTEM:
         for conversion in conversions:
             conversion.mark_active_medications_unknown()

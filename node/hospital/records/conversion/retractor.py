@@ -1,4 +1,10 @@
-"""Applies the retractions in a message that must not be stored to the facts that a chart has already."""
+"""Applies the retractions in a message that must not be stored to the facts that a chart has already.
+
+During an opt-out, or without a consent, the node stores no new message. But readers must not go on seeing a result that
+it withdraws, or a medicine that it stops. Such a change is a *retraction*. It is stored in the row of the original that
+states the fact, and ``planner`` applies it each time that it converts that original. The message itself is the
+parameter ``withheld``.
+"""
 
 from collections.abc import Iterator
 from contextlib import suppress

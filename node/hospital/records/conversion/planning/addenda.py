@@ -1,4 +1,10 @@
-"""Enters the addenda to written reports."""
+"""Enters the addenda to written reports.
+
+A *text* is an HL7 v2 result in words. An *addendum* is one that begins with that word. Its ``amended_key`` is the key
+that it would have otherwise. If it repeats the whole earlier text, it takes that text's name, and so becomes its next
+version. If not, it is a result of its own, and the earlier text is marked as amended. Texts are compared by the digests
+of their ``lines``. An order's addenda have a history, so they may arrive in any order.
+"""
 
 import dataclasses
 

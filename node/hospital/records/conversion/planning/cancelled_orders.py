@@ -20,9 +20,13 @@ from node.hospital.records.conversion.planning.workspace import LAB_ORDER_HISTOR
 from node.hospital.records.store.derivation_rules import SourceFactStatement
 from node.hospital.records.store.derivation_table import ClinicalFactHistory, read_row_unless_damaged
 
+# The ``event`` of a message with results. A cancellation's is "report" for X in OBR-25, which cancels all results, or
+# "order" if only its ORC says so, which cancels only preliminary ones. A *specimen* is a collection time.
 _RESULTS = "results"
 
 
+# ``is_unclear``: there are earlier results, but not exactly one of their specimens fits. ``has_report``: the results of
+# a fitting specimen are stored, and it is not unclear.
 class _Outcome(NamedTuple):
     """What a cancellation does. With a ``specimen`` of None, it cancels no stored result."""
 

@@ -46,12 +46,15 @@ def reconcile(workspace: PlanningWorkspace, history: ClinicalFactHistory, resolu
     current = resolution.current
     is_erased = workspace.components.fact_store.is_erased
     document = workspace.chart.document(record) if record else None
+    # ``stated`` names the records that become this original's parts, so that its exclusion covers them.
     if any(each.original == workspace.newest and each.is_current and each.content for each in history.statements):
         workspace.plan.stated += [history.name] if document or (current and current.content) else []
     elif document and workspace.is_erased:
         workspace.plan.stated.append(history.name)
     if document and document.is_erased:
         return
+    # No original states it, or the last statement withdraws it. If its originals are erased, the record is destroyed
+    # with them instead (``converter``).
     if current is None or not current.content:
         originals = workspace.table.originals_of(workspace.chart.ids(record)[-1])[1] if document else []
         is_gone = all(map(is_erased, originals)) if originals else workspace.is_erased
@@ -60,7 +63,9 @@ def reconcile(workspace: PlanningWorkspace, history: ClinicalFactHistory, resolu
         return
     stating = {each.original for each in history.statements if each.is_current and each.content == current.content}
     is_shown = bool(document) and _shows(workspace, record, current.content)
+    # This original has the content that counts. Otherwise one that has it must be converted again.
     if delivery := workspace.contents.get((history.name, current.content)):
+        # An unchanged record follows this original's labels only if no other original states its content.
         may_relabel = is_shown and stating == {workspace.newest}
         held = workspace.components.held
         if not is_shown or (may_relabel and not has_context_topics(workspace.chart, held, record, [delivery.about])):

@@ -1,4 +1,8 @@
-"""Lets excerpts and stand-ins end and return with the facts that they belong to."""
+"""Lets excerpts and stand-ins end and return with the facts that they belong to.
+
+An *excerpt* is a derived record with a part of an original's text. A *stand-in* is an allergy without the name of its
+substance, for readers who are excluded from its topic. Both *quote* the fact that they belong to.
+"""
 
 from msgspec.structs import replace
 

@@ -1,4 +1,7 @@
-"""Enters the events of medication orders, and lets ward orders follow the end of their stay."""
+"""Enters the events of medication orders, and lets ward orders follow the end of their stay.
+
+``order_status`` explains events and their three forms. A *ward order* is a medicine that was ordered for a stay.
+"""
 
 from collections.abc import Iterable
 
@@ -39,6 +42,8 @@ def enter_orders(workspace: PlanningWorkspace, conversions: Iterable[Conversion]
         if names not in orders:
             orders[names] = OrderHistory(one for each in histories for one in each.statements)
         order = orders[names]
+        # The three forms: a prescription, a status with a product, and a status for the whole order. An event without
+        # an order number has no ``histories``.
         if histories and fact and not event.status:
             if change := order.find_last_change(fact.resource["status"], statement):
                 workspace.order_changes[fact] = change
@@ -105,4 +110,5 @@ def convert_ward_orders_again(workspace: PlanningWorkspace, stay: str, now: Fact
 
 def _end_of_stay(stay: SourceFactStatement | None) -> str:
     """Return the day of the discharge; empty if the stay is open or unknown."""
+    # A stay's value is "START/END" (``encode_period``).
     return stay.value.partition("/")[2][:10] if stay else ""

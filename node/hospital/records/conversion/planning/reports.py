@@ -1,4 +1,9 @@
-"""Withdraws the partial and pending reports that a fuller one replaces."""
+"""Withdraws the partial and pending reports that a fuller one replaces.
+
+A *partial* report is a preliminary one with only some of an order's results. A *pending* one has none yet. A report
+with other results is another fact, so the fuller one enters a withdrawal into the earlier one's history. ``taken`` are
+the names of this conversion's own facts, which are never withdrawn.
+"""
 
 import dataclasses
 

@@ -1,4 +1,9 @@
-"""Adds what other originals say about a fact: an earlier or disputed value, a stop, a discharge."""
+"""Adds what other originals say about a fact: an earlier or disputed value, a stop, a discharge.
+
+The record then *quotes* the other original, and is closed or erased with it. A *disputed* result is a second final
+value that corrects nothing (``store.derivation_rules``). ``restatements`` builds the new resources, and this module
+puts them in place of the statements that were just entered.
+"""
 
 import dataclasses
 import logging

@@ -1,4 +1,9 @@
-"""Enters what an original states into the history of each fact."""
+"""Enters what an original states into the history of each fact.
+
+``workspace`` explains histories, and ``ClinicalFact`` the fields of a fact. ``names`` has each fact's ``Type/id``, and
+``taken`` all names of this conversion. The ``key`` of a report begins with its order's number. That of a stay has the
+visit number second.
+"""
 
 import dataclasses
 
@@ -22,6 +27,7 @@ from node.hospital.records.conversion.planning.workspace import PlanningWorkspac
 from node.hospital.records.store.derivation_rules import SourceFactStatement, resolve_fact_statements
 from node.hospital.records.store.derivation_table import ClinicalFactHistory, read_row_unless_damaged
 
+# Both texts are stored as the reasons of gaps, and the next conversion looks for them there. Do not reword them.
 _OTHER_TIME = "a correction fits an earlier result of its order, but not that result's time; both are shown"
 OTHER_PRODUCT = "an order names another product than before; both are shown, and one may have ended"
 
@@ -43,6 +49,7 @@ def enter_conversion(
             workspace.revised[fact] = complete_period(fact, earlier.value if earlier else "")
             workspace.stays.setdefault(fact.key[1], set()).add(history.name)
         delivery = build_delivery(workspace, conversion, fact, names)
+        # Only a new fact can conflict with a stored one. An earlier gap of this kind is checked again.
         if not workspace.chart.named(names[fact]) or workspace.earlier_gaps & {_OTHER_TIME, OTHER_PRODUCT}:
             conversion.gaps += _find_conflict(workspace, fact, delivery.facts, sender, taken)
         if fact.quotes:
@@ -64,6 +71,7 @@ def enter_conversion(
             end_partial_reports(workspace, [names[each] for each in fact.results], statement, sender, taken)
             end_pending_report(workspace, conversion, fact, statement, scope)
         if fact.type == "DiagnosticReport" and fact.key and fact.has_content and conversion.format == "hl7v2":
+            # A ``registered`` report without results is *pending*: it only announces them.
             if fact.results or fact.resource["status"] != "registered":
                 end_rescheduled_reports(workspace, fact.key[0], delivery.facts, statement, sender, taken)
             elif not workspace.chart.named(history.name):

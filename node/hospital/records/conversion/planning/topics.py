@@ -1,4 +1,10 @@
-"""Finds the topics that cover all facts of an original, and those that it takes over from them."""
+"""Finds the topics that cover all facts of an original, and those that it takes over from them.
+
+*Topics* are labels, and the categories genetics and imaging. A topic is *guessed* if the node can explain it: by the
+original's words, its facts, its file name, or a guess for a document that it replaces. Any other is *stated*, by the
+sender or a person, and covers all facts. If no label is stated, the original *frees its allergies*: they get only their
+own labels, so that no guess hides one. ``fact_labels`` applies this to each fact.
+"""
 
 import logging
 from collections.abc import Iterable
@@ -30,7 +36,7 @@ log = logging.getLogger("caretrace.custody")
 def find_stated_topics(workspace: PlanningWorkspace, content: bytes) -> None:
     """Find the topics that cover all facts.
 
-    So do those of an original that was stored before conversions: its patient has relied on excluding all of it.
+    If an original was stored before conversions, all its labels do: its patient has relied on excluding all of it.
     """
     topics = workspace.topics
     roles = {workspace.table.role_of(RECORDS.get(workspace.state, each)) for each in workspace.versions}
@@ -48,6 +54,7 @@ def find_stated_topics(workspace: PlanningWorkspace, content: bytes) -> None:
     if before and now and {*now.tags} <= {*before.tags}:
         # A guess stays a guess, even if today's words and settings would not repeat it.
         unexplained -= topics.labels - workspace.cache.senders_labels
+    # Every version must be an original without ``LABELLED``, and every label must be explained.
     is_guessed = roles == {ConversionRoleFlags.ORIGINAL} and unexplained.isdisjoint(topics.labels)
     row.frees_allergies = is_guessed
     topics.stated = unexplained if is_guessed else unexplained | topics.labels
@@ -88,6 +95,7 @@ def classify_undelivered(workspace: PlanningWorkspace, last_done: bytes) -> None
     """Classify the facts that get no new record. Versions after ``last_done`` count even if they are replaced."""
     stored = workspace.chart.versions(IdKind.RECORD.id(workspace.versions[0]))
     digests = {version: each.facts.content for version, each in stored.items() if each.facts}
+    # Successive versions with the same content differ only in their metadata. Take the first of each run.
     *replaced, current = (next(same) for _, same in groupby(workspace.versions, digests.get))
     delivered = {each.content for each in workspace.plan.deliveries}
     for_newest = (each for (_, digest), each in workspace.contents.items() if digest and each.content not in delivered)

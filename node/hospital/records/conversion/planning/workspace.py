@@ -1,4 +1,12 @@
-"""The rows and histories that all steps of one plan read and change, until the planner stores them."""
+"""The rows and histories that all steps of one plan read and change, until the planner stores them.
+
+A *row* is an original's state in the derivation table, and a *history* has all statements about one fact. Orders,
+lists, visits, addenda and document ids have histories too. Their statements are *events*, which become no record.
+
+Opening a history *retires* this original's earlier statements: they lose ``is_current``. The steps then add those that
+still hold. If that changes what another original shows, ``convert_again`` marks that one as not done, until
+``converter`` has converted it. So a row that is not done may have been interrupted, and steps ask for it again.
+"""
 
 from collections.abc import Iterable
 
@@ -94,20 +102,29 @@ class PlanningWorkspace:
             categories=OPT_IN_CATEGORIES & topics.union(outline.categories if outline else ()),
             denied=chart.denied(IdKind.RECORD.id(first)),
         )
+        # The reasons of the gaps that its last conversion had.
         self.earlier_gaps = {each.why for each in self.plan.converted.gaps}
+        # The resources that steps have changed, such as by a mark. They are delivered in place of the facts' own.
         self.revised = dict[ClinicalFact, Json]()
+        # As stored before this plan: its own lists, its current order events, and each opened history's statements.
         self.earlier_lists = set[SourceFactStatement]()
         self.earlier_order_events = set[SourceFactStatement]()
         self.earlier_statements = dict[str, tuple[SourceFactStatement, ...]]()
+        # By fact: the event that cancels a result, the event that sets a prescription's status, and its own statement.
         self.cancelled_results = dict[ClinicalFact, tuple[SourceFactStatement, LabOrder]]()
         self.order_changes = dict[ClinicalFact, SourceFactStatement]()
         self.statements = dict[ClinicalFact, SourceFactStatement]()
+        # By version: the conversions of an original; none if it must not be quoted.
         self.quotable = dict[bytes, list[NamedConversion]]()
+        # By visit number: the names of the Encounters that this original states.
         self.stays = dict[str, set[str]]()
+        # The products whose place in their order is clear, so that they cause no gap.
         self.explained_products = set[OrderEvent]()
+        # By name: the opened histories, those that were read from the table, and what counted before this plan.
         self.histories = dict[str, ClinicalFactHistory]()
         self.stored = dict[str, ClinicalFactHistory | None]()
         self.before = dict[str, FactResolution]()
+        # By a fact's name and the digest of its content: the record that this original can deliver.
         self.contents = dict[tuple[str, str], IngestItem]()
 
     def scope_of(self, system: str) -> str:
