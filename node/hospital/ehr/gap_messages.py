@@ -1,4 +1,8 @@
-"""Peer messages about gaps: the parts of a patient's chart that exist only in an EHR."""
+"""Peer messages about gaps: the parts of a patient's chart that exist only in an EHR.
+
+A *kind* is a FHIR type. A gap's ``cause`` reaches readers unchanged: ``caretrace.answers.gaps`` has each cause with its
+message. A *problem* is a stored reason why the sync has missed something (``progress``).
+"""
 
 from collections.abc import Collection, Iterable, Sequence
 from typing import Annotated
@@ -88,6 +92,7 @@ def gaps_from_problems(problems: Iterable[SyncProblem]) -> list[CoverageGap]:
     kinds = dict[str, dict[str, None]]()
     for problem in problems:
         # The types of a failed search stay due, which is a gap already.
+        # ``STAY_UNREAD`` lacks no record, only its Encounter's labels. A missing C-CDA may hold any derived type.
         if problem.code != STAY_UNREAD and not problem.is_failed_search:
             missing = DERIVED_TYPES if problem.may_be_ccda else (problem.kind,)
             kinds.setdefault(_cause_of(problem), {}).update(dict.fromkeys(missing))

@@ -2,6 +2,18 @@
 
 A hospital that has copied nothing yet is not a custodian on the ledger. So a node asks every hospital with an EHR
 connection. It learns which ones have one by asking all of them once.
+
+Each member is in one of three groups, which decide what its silence means:
+
+* ``sources`` have answered with a coverage, so they have an EHR or a feed. This list is stored. The silence of one is
+  the gap ``unreachable`` for its own patients, and for any chart to which it may add records.
+* ``_without_ehr`` have answered without a coverage. Their silence is no gap. They are asked again when they reconnect,
+  or about their own patients.
+* The others have not answered yet. Their silence is a gap only for their own patients. Otherwise they are skipped for a
+  minute.
+
+A member's *own patients* are those whom the ledger connects with it (``_hospitals_of``). ``caretrace.answers.gaps`` has
+each cause of a gap with its message.
 """
 
 import logging
@@ -323,6 +335,7 @@ class ChartGapExchange:
             coverage = await self._own_coverage(patient, query)
             return ChartCoverageResponse(self._height_of_newest_record(patient) if is_concerned else 0, coverage)
         coverage = await self._own_coverage(patient, query) if is_current or not is_concerned else _UNREACHABLE
+        # A patient's access that was not believed has started no sync, so an empty coverage must not look complete.
         if coverage == ChartSyncCoverage() and is_concerned and query != request.question:
             coverage = ChartSyncCoverage(lacks=(CoverageGap("not_copied", ()),))
         if coverage is None and self.has_feed:

@@ -1,6 +1,12 @@
 """Stores each chart's sync state: which resources were copied, and which were rejected. It stores no content.
 
 The rows are encrypted, and are in backups (docs/spec/store.md). A lost row only costs a full comparison of the chart.
+
+A chart has two rows. Its *state* says which FHIR types (*kinds*) are current, and has its problems. Its *copy index*
+maps each EHR resource to its record. ``node.hospital.ehr.fhir.sync`` changes both.
+
+A *reading* marks the last full search of a type, and a *notice* is a report that the type has changed. Each reading has
+the count of notices from before its search. So the type is outdated whenever the two counts differ.
 """
 
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
@@ -24,9 +30,13 @@ FAILED = "source.failed"
 """The code of a failed request, which the node repeats by itself."""
 RETRY_MS_MIN = 10_000
 RETRY_MS_MAX = 86_400_000
+# More codes of problems. A record was lost here, or came back after a restore and cannot be compared with the EHR.
 LOST_ORIGINAL = "source.lost_original"
+# A resource was ingested without the labels of its Encounter.
 STAY_UNREAD = "source.stay_unread"
+# A Bulk Data export lacks some or all resources of a type.
 EXPORT_FAILED = "source.export_failed"
+# A later export no longer has a resource that was copied.
 NOT_EXPORTED = "source.not_exported"
 HOSPITAL = b"hospital"
 """Stands for the patient in problems that have none, such as a refused message."""

@@ -1,4 +1,13 @@
-"""Tells which resource types of a chart somebody may read, and whether this hospital may add to it."""
+"""Tells which resource types of a chart somebody may read, and whether this hospital may add to it.
+
+A chart is copied from the EHR only when there is a *trigger*: a consent, a treatment or an emergency on the ledger, an
+operator's request, or a *demand*. A demand is this node's own note of a patient's access or of a study's export. A
+trigger on the ledger has a height, and a type (*kind*) must have been searched at that height or later.
+
+This only schedules copying, and grants nothing. It reads consents generously: a type counts if anybody may read some of
+it. A consent's *provisions* are nested, and an inner one inherits the fields that it leaves empty. Of the actions,
+``share`` lets a member hold copies, and ``correct`` lets it add records.
+"""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -31,6 +40,7 @@ from node.summary_definition import CHART_TYPES
 DEMAND_MS = 3_600_000
 """How long a chart stays synchronised after its patient's own access, or after a study's export."""
 
+# In effect, no limit.
 _CONSENTS_MAX = 1 << 40
 _OF_RESULTS = ("laboratory", "imaging", "vital-signs", "procedure", "genetics", "note")
 _USUAL_CATEGORIES = {kind: (name,) for name, each in CATEGORIES.items() for kind in each.resource_types} | {
@@ -185,6 +195,7 @@ def _opened_by(state: StateReader, provision: Provision, around: set[str]) -> se
             if entry
             for name in load_record_classification(state, record, entry).categories
         }
+    # Only a denial without further conditions takes a category away. Under any other, somebody may still read.
     denied = (each for each in provision.provisions if each == _denial_of(each))
     own = within - {name for each in denied for name in each.categories} if provision.effect == "permit" else set()
     return own.union(*(_opened_by(state, each, within) for each in provision.provisions))

@@ -61,6 +61,8 @@ from node.ledger.contracts.signers import is_unclaimed_patient
 from node.ledger.views.rendering import format_time_ms
 
 TASKS_SHOWN = 100
+# docs/operating/patient-identity.md explains each kind and its decisions. A new kind also needs its texts in
+# ``cli/commands/patient/worklist.py`` and ``node/web/words/desk_*.js``. One chart's list has further kinds.
 _URGENCY = (
     "overlay",
     "message",
@@ -111,6 +113,7 @@ class _Task:
 
 
 def _kind_of(link: ChartLink, *, is_local: bool) -> str:
+    # ``is_review`` on a match asks whether to move the duplicate's records. The last three kinds are possible links.
     if link.grade == "distinct":
         return "separated"
     if link.grade == "match":
@@ -382,6 +385,12 @@ class IdentityReviewWorklist:
         return _Task(kind="hand_over", first=self._entry_of(chart), second=account, code=request.code, actions={})
 
     def _refusal_task(self, refusal: PartialRefusal) -> _Task:
+        """Return the task for a choice in the EHR. Its kind depends on whether its source is an opt-out in force.
+
+        If not, it is a form with an unknown value (it has an ``original``), or a refusal with limits. If so, a
+        permission may have followed it, or the EHR no longer shows it as it was.
+        """
+
         async def close() -> None:
             await in_thread(self._store.opt_outs.tasks.mark_done, refusal)
 
@@ -454,6 +463,7 @@ class IdentityReviewWorklist:
             *find_duplicates(self._store, relations, self._context.state, chart),
         )
         for link in links:
+            # ``by`` names a person here, unless it is empty or ``BY_MERGE``. The desk can undo only its own refusal.
             is_own_refusal = link.grade == "distinct" and link.by not in ("", BY_MERGE)
             if (link.grade in ("match", "possible") or is_own_refusal) and (task := self._link_task(chart, link, by)):
                 yield task

@@ -1,4 +1,8 @@
-"""Locks a chart for one synchronisation task at a time, with the index of the resources copied into it."""
+"""Locks a chart for one synchronisation task at a time, with the index of the resources copied into it.
+
+That *copy index* is a ``SyncedResourceIndex`` (``node.hospital.ehr.progress`` explains its fields). A task changes
+``target.copies`` in place, and the lock stores it at the end. An entry with an empty ``digest`` is ingested again.
+"""
 
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
@@ -80,6 +84,7 @@ class ChartLocks:
         with self._index_store.cached_reads():
             copies = self._current(patient, stored, self._index_store.mrns_of(patient))
             self._former.add_to(patient, copies)
+        # None marks an index that release 0.11.1 or an earlier one has stored.
         if copies.sharing_documents is None:
             self._intake.upgrade_documents(patient, copies)
         return copies
@@ -97,7 +102,9 @@ class ChartLocks:
             numbers=mrns,
             entries=entries,
             consent=consent,
+            # A new consent may let this hospital add what the ledger has refused before.
             denied=copy(stored.denied) if consent == stored.consent else {},
             patients=copy(stored.patients),
+            # An MRN that the chart has got back no longer counts as another person's.
             separated={mrn: each for mrn, each in stored.separated.items() if mrn not in mrns},
         )

@@ -40,6 +40,7 @@ def check_chart_searches(ehr: EhrClient, person: EhrPerson) -> Iterator[EhrSearc
             check, found = _tried(f"{kind}?{condition}".rstrip("?"), partial(_search, ehr, person, kind, condition))
             resources |= found
             yield check
+        # If the operator has given each search of this type parameters, check whether a plain search finds more.
         if all(conditions):
             _, found = _tried(kind, partial(_search, ehr, person, kind, ""))
             if missed := len(found.keys() - resources.keys()):

@@ -2,6 +2,9 @@
 
 EHRs differ in how much of the name they require, and some find nobody instead of refusing. So the node asks in every
 way that the EHR may take. It sends these searches at once, because a physician is waiting.
+
+A *way* is a form of search that the vendor's preset lists in ``births`` (``presets``). A warning tells the caller that
+somebody may be missing, so it stays unless the EHR has accepted all searches of at least one way.
 """
 
 import re
@@ -16,6 +19,7 @@ from node.hospital.ehr.fhir.patients import is_replaced
 from node.hospital.ehr.fhir.presets import BirthSearch
 from node.hospital.ehr.fhir.searches import merge_search_results
 
+# Only the last words of a longer name are used. Each further word adds searches, in each spelling.
 WORDS_MAX = 4
 SEARCHES_AT_ONCE = 8
 _UMLAUTS = {"ä": "ae", "ö": "oe", "ü": "ue", "ß": "ss"}
@@ -71,6 +75,7 @@ def _search_by_name(ehr: EhrClient, query: str, name: str, before: EhrSearchResu
             *(each for each in results.values() if isinstance(each, EhrSearchResult)),
         ]
     )
+    # The result stands if one way had no refusal, or if the search by the date alone has worked.
     if {*asked.values()} - refusals.keys() or not before.warning:
         return found
     return EhrSearchResult(found.resources, str(next(iter(refusals.values()), before.warning)))
@@ -92,10 +97,12 @@ def _spellings(name: str) -> list[str]:
 def _parameters(way: BirthSearch, tokens: Sequence[str]) -> Iterator[str]:
     """Yield the parameters for a name whose order is unknown. Given name and family name may have several words."""
     if way == "given and family":
+        # "Ann van Berg" gives (given, family): Ann/van Berg, van/Ann, Ann/Berg and Berg/Ann van.
         for place in range(1, len(tokens)):
             for given, family in ((tokens[0], tokens[place:]), (tokens[place], tokens[:place])):
                 yield f"given={escape_search_value(given)}&family={escape_search_value(' '.join(family))}"
     elif way == "family":
+        # Each word, and each shorter run at either end: "Ann van Berg" also gives "Ann van" and "van Berg".
         parts = (" ".join(part) for place in range(2, len(tokens)) for part in (tokens[:place], tokens[-place:]))
         yield from (f"family={escape_search_value(each)}" for each in (*tokens, *parts))
     elif way == "name":

@@ -1,4 +1,11 @@
-"""Finds patients in the EHR for an emergency or for another hospital's admission, and reports them to the index."""
+"""Finds patients in the EHR for an emergency or for another hospital's admission, and reports them to the index.
+
+``look_up`` serves an emergency's search, and ``look_up_person`` another hospital's discovery. Neither registers a
+chart: they store MRNs, names and protections, and the caller then searches the master patient index.
+
+The searches run in a thread, which goes on after its caller has stopped waiting. It leaves the index's effects in
+``_effects``, and the next search to end carries them out.
+"""
 
 import logging
 from collections.abc import Callable, Sequence
@@ -68,6 +75,7 @@ class EhrPatientDirectory:
         """
         people = list[EhrPerson]()
         is_complete = await self._ask_ehr(partial(self._learn, query, people), WAIT_S)
+        # Only under this setting can an opt-out keep an emergency from finding a patient.
         if self._index.store.registrar.protections.policy == "closed":
             # An emergency goes on without them. The first pull asks again.
             with trio.move_on_after(EMERGENCY_OPT_OUTS_WAIT_S):
@@ -161,9 +169,11 @@ class EhrPatientDirectory:
         entries = [*map(store.load, mrns)]
         entry = next((each for each in entries if each.chart), entries[0])
         patient = min(person.resources, key=is_replaced)
+        # A Patient that the EHR has replaced must not overwrite a stored name.
         is_retired = is_replaced(patient) and bool(entry.person.name)
         if not is_retired and (entry.chart or all(each.may_store for each in entries)):
             is_merged = len(store.mrns_of(entry.chart) if entry.chart else ()) > 1 or len(mrns) > 1
             report = store.report_of(entry.mrn, patient)
+            # After a merge, the Patient may differ from the stored person. That must not hold the MRN as an overlay.
             self._effects += store.apply(replace(report, is_read=True, may_hold=not (is_merged and entry.person.name)))
         return not (entry.chart and store.is_held(entry.chart))

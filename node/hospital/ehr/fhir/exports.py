@@ -1,4 +1,12 @@
-"""Ingests a Bulk Data export, one patient at a time. The command line has indexed it (``bulk``)."""
+"""Ingests a Bulk Data export, one patient at a time. The command line has indexed it (``bulk``).
+
+A patient takes several calls. The first has no resources, and stores her MRNs in ``_PATIENTS``, because a later export
+of only the changes lacks her Patient resource. ``ehr.base`` is empty at a hospital that only imports exports, so
+nothing can be read from the EHR there.
+
+A result's ``status`` is ``registered`` for a new chart, ``linked`` for an existing one, or an error code.
+``cli/commands/source.py`` lists in ``_EXPECTED`` the statuses that are no failure.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
@@ -107,6 +115,7 @@ class BulkImporter:
             person = await self._person(name, stated, survivor)
         except (FhirError, ValueError, RecursionError):
             return ChartImportResult(None, "fhir.invalid", nothing)
+        # With two resources, the first is the survivor of a merge, and the last is the patient of this call.
         first = person._replace(resources=person.resources[:1])
         if not (mrns := first.mrns(self._system)):
             return ChartImportResult(None, "source.no_number" if person.ids else "source.no_patient", nothing)
@@ -114,7 +123,8 @@ class BulkImporter:
         is_known = bool(chart := await self._owner(first))
         if not is_known and (not registers or is_replaced(resource)):
             return ChartImportResult(None, "patient.unknown", nothing)
-        # A Patient that was only remembered has no labels.
+        # Labels and opt-outs come first, because they may forbid the registration. A Patient that was only remembered
+        # has no labels.
         if (stated and len(person.ids) == 1) or "meta" in resource:
             protections = self._registrar.protections
             await protections.learn(mrns, protections.read_labels(person.resources))

@@ -2,6 +2,9 @@
 
 Only the chart's copy index maps records to EHR resources. A record missing from it would survive its deletion in the
 EHR, and an undone merge would be applied again. Everything here blocks on the disk.
+
+A *list* is a copy index (``SyncedResourceIndex``), and its ``numbers`` are the chart's MRNs. A *former chart* had one
+of this chart's MRNs before. A *predecessor* is a hospital that has merged into this one.
 """
 
 from collections.abc import Iterable, Iterator

@@ -13,11 +13,15 @@ LONG_TYPES = ("DiagnosticReport", "DocumentReference", "MedicationAdministration
 """A chart may have thousands of these. Other types are always searched in full."""
 CLOCK_MARGIN_MS = 600_000
 """The EHR's clock may be behind, and it may index a resource some time after its ``lastUpdated``."""
+# A search by clinical date begins so long before the earliest day that the messages have named.
 DATE_MARGIN_MS = 2 * 86_400_000
 
 
 def may_search_increment(kind: str, state: ChartSyncState, required: RequiredFreshness, since_ms: int) -> bool:
-    """Tell whether a type was fully searched ``since_ms``, and only additions were announced after that."""
+    """Tell whether a type was fully searched ``since_ms``, and only additions were announced after that.
+
+    ``state.readings`` has each type's last full search. An operator's request or an open problem needs a new one.
+    """
     last = state.readings.get(kind)
     if kind not in LONG_TYPES or kind not in state.additions_ms or last is None or state.is_requested:
         return False

@@ -72,6 +72,7 @@ from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.policy import UNDATED
 from node.ledger.contracts.record_state import load_holders, members_with_valid_copy, require_record
 
+# Staff's answer that an unclear resource is a record of its own.
 NEW = "new"
 NOT_PERMITTED = "record.not_permitted"
 NO_FILE = b""
@@ -379,6 +380,7 @@ class EhrIngester:
             resource, names, datetime.fromtimestamp(self._components.wall_ms() / 1000, UTC).year + 1
         )
         lacks_document = len(filed.missing) > _count_spare_formats(resource)
+        # Empty: it refers to a Medication, and has no name for it. None: it refers to no Medication.
         if medication_name_of(resource) == "":
             missing_part = "its medicine"
         elif lacks_document:
@@ -445,6 +447,8 @@ class EhrIngester:
     def _record_result(
         self, target: ChartSyncTarget, resource: _Resource, result: IngestResult, digest: str, sync_result: SyncResult
     ) -> None:
+        # This ``answer`` is ingest's verdict (``IdentityVerdict`` in ``record_identity``), not staff's decision. With
+        # ``ask``, ingest cannot tell which record the resource belongs to. With ``erased``, its record was erased.
         if result.answer == "ask":
             sync_result.problems.append(self.problem(resource.name, UNCLEAR, result.why, result.candidates))
             return

@@ -1,6 +1,10 @@
 """Tracks the gaps of Bulk Data exports: types that failed or were not requested, and resources that vanished.
 
 An EHR that only provides exports cannot be queried. So each gap remains a problem until a later export closes it.
+
+A failed type is a problem of the whole hospital, stored under ``HOSPITAL``. Its ``candidates`` hold the export's group
+and ``since_ms``, so that only an export that covers both ends it. A vanished resource is a problem of its chart. The
+type ``WHOLE_CHART`` stands for all types.
 """
 
 from collections.abc import Collection, Iterable
@@ -51,6 +55,8 @@ class ExportedResourceList(msgspec.Struct, forbid_unknown_fields=True, kw_only=T
     """
 
     time_ms: _Time
+    # The option ``--missing``: ``report`` makes each a problem, ``withdraw`` withdraws its record, and ``keep`` ends
+    # its problem. Empty compares nothing, as for an export that is not whole.
     missing: Literal["", "report", "withdraw", "keep"] = ""
     names: list[str] = []
     kinds: _Kinds = []

@@ -216,6 +216,7 @@ class PatientMergeReconciler:
         groups = sorted(target.person.groups(), key=lambda each: each.rank(self._system, mrns))
         for group in groups:
             first = traits_of(own[0].resources) if own else IdentityTraits()
+            # The first accepted group must have one of the chart's MRNs. Later groups are also compared with that one.
             is_findable = bool(own) or not {*mrns}.isdisjoint(group.mrns(self._system))
             fits = is_findable and not await self._differences(target.patient, group, first)
             (own if fits else strangers).append(group)
@@ -307,6 +308,8 @@ class PatientMergeReconciler:
         """Store what each Patient says of a death under its own MRN. This blocks."""
         store = self._index.store
         mrns = store.mrns_of(chart)
+        # A date or "yes" states a death. Empty and "no" end this server's earlier statement. The replaced Patients come
+        # first, so that the current one has the last word.
         stated = dict.fromkeys(mrns, "")
         for each in sorted(person.resources, key=is_replaced, reverse=True):
             mrn = person.mrn_of(str(each["id"]), self._system)

@@ -1,4 +1,12 @@
-"""Asks the EHR for a patient's Consents, and stores her refusals to share (docs/spec/ehr.md#opt-outs-in-the-ehr)."""
+"""Asks the EHR for a patient's Consents, and stores her refusals to share (docs/spec/ehr.md#opt-outs-in-the-ehr).
+
+A *choice* is what one Consent says, and its *source* is that Consent's ``Consent/id``. Its ``reading`` is defined in
+``node.formats.fhir.privacy_choices``: ``ended`` withdraws a refusal, ``task`` is for the desk to read, and ``missing``
+is a known refusal that the EHR no longer shows.
+
+While a patient's choices are unknown, other hospitals get no new match of her chart. So a failed or slow search is
+repeated in the background. A search that the EHR refuses counts as answered, and only sets ``problem``.
+"""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -128,6 +136,7 @@ class EhrOptOutReader(Worker[Mrns]):
         sources = await in_thread(self._protections.opt_out_sources, mrns, reads_only=True)
         permissions = await in_thread(self._opt_outs.permission_sources, mrns, reads_only=True)
         if self.is_on:
+            # The other sources were copied from a merged MRN.
             own_sources = [source for source, is_own in sources.items() if is_own]
             try:
                 choices, self.problem, has_failed = await run_ehr_request(

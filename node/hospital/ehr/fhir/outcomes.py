@@ -7,6 +7,7 @@ from node.formats.fhir.elements import values_at
 from node.formats.fhir.patient_matching import sanitise_text
 
 MESSAGES_MAX = 3
+# These two sets have codes of FHIR's IssueType.
 _WITHHOLDING = {"suppressed", "forbidden", "security", "incomplete", "too-costly", "timeout", "throttled", "transient"}
 _HARMLESS = {"informational", "not-found"}
 _EPIC_SYSTEM = ".7.2.657369"
@@ -41,6 +42,7 @@ def may_have_missing_results(issue: Json) -> bool:
     if reports_missing_results(issue) or reports_restricted_patient(issue):
         return True
     epic = _epic_codes(issue)
+    # It is harmless if all its Epic codes are or, without any, if its FHIR code is. The text is the last resort.
     if epic <= _EPIC_HARMLESS and (epic or str(issue.get("code")) in _HARMLESS):
         return False
     if epic and issue.get("severity") != "information":

@@ -1,4 +1,9 @@
-"""Finds a person among the EHR's patients by MRN. Blocking."""
+"""Finds a person among the EHR's patients by MRN. Blocking.
+
+FHIR records a merge in ``Patient.link``: the *duplicate* has ``replaced-by``, and the *survivor* has ``replaces``. An
+EHR may write only one of the two, and may leave records under the duplicate's id. So the links are followed in both
+directions, and a person has all these ids. ``merges`` then decides which of them belong to a chart.
+"""
 
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
@@ -76,6 +81,7 @@ class EhrPerson(NamedTuple):
     def rank(self, system: str, mrns: Sequence[str]) -> int:
         """Return the person's position among a chart's MRNs. A current MRN ranks before a former one."""
         in_use = {self.mrn_of(each, system) for each in self.ids}
+        # The positions of the current MRNs, then those of all MRNs, then a last place for a person with none of them.
         listed = [*(each in in_use for each in mrns), *(each in self.mrns(system) for each in mrns), True]
         return listed.index(True)
 
@@ -220,6 +226,7 @@ def _is_unmerged(patient: Json) -> bool:
 
 def _patients(ehr: EhrClient, query: str) -> list[Json]:
     matches = ehr.search(query)
+    # An incomplete result may lack a second patient with the same MRN.
     if matches.warning:
         raise (EhrError if matches.has_failed else EhrRefusedError)(matches.warning)
     return [*map(_parsed, matches.resources.values())]

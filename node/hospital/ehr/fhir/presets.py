@@ -154,6 +154,7 @@ class EhrSearchPlan:
         kinds = [*dict.fromkeys(("Patient", *self.kinds, "Encounter", "Medication", "Binary"))]
         optional = (*BEYOND_US_CORE, *SUPPLEMENTARY_TYPES)
         unsupported = [each for each in optional if offered and each not in offered]
+        # All types first, and then without optional ones. The ending ``read`` is SMART 1, and ``rs`` is SMART 2.
         choices = (
             " ".join(f"system/{kind}.{permission}" for kind in kinds if kind not in omitted)
             for omitted in ((), unsupported, BEYOND_US_CORE, SUPPLEMENTARY_TYPES, optional)

@@ -101,6 +101,8 @@ class ReferencedResourceFetcher:
         resolved = dict[str, list[str]]()
         members = dict[str, list[str]]()
 
+        # ``resolved`` has the stays that each reference leads to, and ``members`` the resources that refer to each
+        # stay. The loop below also reaches what ``add`` appends to ``waiting``, such as an Encounter's episode.
         def add(stays: Mapping[str, bytes]) -> list[str]:
             waiting.extend(new := {name: each for name, each in stays.items() if name not in everything})
             everything.update(new)
@@ -122,6 +124,7 @@ class ReferencedResourceFetcher:
                 self._defer(name, f"it waits for the labels of {stay}: {error}", resources)
             for each in resolved.get(stay, [stay]):
                 members.setdefault(each, []).append(name)
+        # A stay that waits makes its own resources wait too.
         while stays := sorted(self.deferred & members.keys()):
             for name in members.pop(stays[0]):
                 self._defer(name, f"it waits for the labels of {stays[0]}", resources)

@@ -2,6 +2,10 @@
 
 The new server's 404 for an old id shows no deletion. So a record follows its identifiers and its content to the new
 id. One that is not found there stays current.
+
+A server at a new address may only have *moved*, with the same ids. That is assumed once a search returns a known id for
+the same Patient id. ``copies`` is the chart's copy index, by ``Type/id``. An entry whose id is void is *released*: it
+is renamed to ``Type/former.RECORD``, so that the new server can use the id for another resource.
 """
 
 from collections import defaultdict
@@ -20,6 +24,7 @@ _FORMER = "/former."
 
 def is_of_former_server(name: str, copies: SyncedResourceIndex, person: EhrPerson) -> bool:
     """Tell whether a resource came from another address, and nothing shows that its id is still valid."""
+    # An entry without a server was inherited or recovered, and counts as this server's.
     same = ("", UNKNOWN_SERVER, person.server, *copies.moved_servers.get(person.server, ()))
     return _FORMER in name or copies.entries[name].server not in same
 

@@ -26,11 +26,13 @@ def describe_missing_scope(granted: str, kind: str, condition: str) -> str:
 
 
 def _lets_search(scope: re.Match[str]) -> bool:
+    """In SMART 2, ``s`` is the last letter of ``cruds``. A ``patient/`` scope covers only one launch's patient."""
     acts = scope["acts"].lower()
     return (scope["context"] or "").lower() != "patient" and (acts in ("*", "read", "search") or acts.endswith("s"))
 
 
 def _is_covered(requested: dict[str, set[str]], limits: list[dict[str, set[str]]]) -> bool:
+    """Tell whether one scope alone covers a search. A scope without a limit covers all."""
     return any(all(name in requested and requested[name] <= values for name, values in each.items()) for each in limits)
 
 

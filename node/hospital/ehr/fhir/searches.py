@@ -1,4 +1,11 @@
-"""Finds all resources of one type and one patient, with the parameters that the EHR requires. Blocking."""
+"""Finds all resources of one type and one patient, with the parameters that the EHR requires. Blocking.
+
+A search uses the operator's ``condition``, or else those that the vendor's preset requires, or else none. If the EHR
+refuses the plain search, the type is searched once for each condition of US Core. Of these, the *rare* ones have values
+that an EHR may not know, so its refusal of an unknown value is no warning.
+
+An *increment* is a parameter that limits a search to recent resources (``increments``).
+"""
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -78,6 +85,7 @@ def _search_each(ask: Callable[[str], EhrSearchResult], conditions: ResourceType
     refusals = list[EhrRefusedError]()
     for condition in (*conditions.usual, *conditions.rare):
         is_rare = condition in conditions.rare
+        # If all usual searches were refused, the whole type counts as refused.
         if is_rare and len(refusals) == len(conditions.usual):
             break
         try:

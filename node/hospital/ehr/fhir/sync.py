@@ -102,7 +102,9 @@ FIRST_KINDS = ("AllergyIntolerance", "MedicationRequest", "MedicationStatement",
 """What a physician needs first, in this order."""
 RESULTS = ("DiagnosticReport", "Observation")
 """They are ingested together, because a report passes its labels to its results."""
+# The EHR has answered a search, but may have left resources out. ``gap_messages`` has this code as a literal.
 PARTIAL = "source.partial"
+# A Binary or a Medication of an unchanged resource could not be read again.
 PART_UNREAD = "source.part_unread"
 LABELS_S = 3.0
 OPT_OUTS_S = 2.0
@@ -381,6 +383,7 @@ class ChartSynchroniser:
                 target.copies.record_comparison(full, erased, [each.entry for each in sync_result.problems])
             sync_result.problems.extend(await self._ingester.lost_originals(patient, readings))
             last = (await self._progress.of(patient)).readings
+            # An increment settles the notices, but keeps the time of the last full search.
             kept = {kind: replace(last[kind], notices=readings[kind].notices) for kind in readings if kind in last}
             await self._finish(patient, kept | full, sync_result, began_ms)
             await self._record_failure(patient, [*failures], ())
@@ -424,6 +427,9 @@ class ChartSynchroniser:
                 read |= await self._read_missing(target, reader, name, sync_result, may_hide=may_hide)
             return read
 
+        # ``unlisted`` are the copies that this search has not returned, and ``missing`` those of fully searched types.
+        # Those that may have a new id are not read yet: ingest first tries to pair them with the new resources. The
+        # ``unpaired`` rest is read afterwards, unless it is a ``former`` server's, whose absence shows no deletion.
         unlisted = {name: each for name, each in copies.entries.items() if name not in found and not each.is_withdrawn}
         former = {name for name in unlisted if is_of_former_server(name, copies, person)}
         # Also of other types: an Encounter is ingested with the first resource that refers to it.
@@ -607,6 +613,7 @@ class ChartSynchroniser:
             return {}
         if content is not None and not is_another_patients(target.person, content):
             return {name: content}
+        # With content, the resource is another patient's now, so its earlier versions are blocked too.
         await self._chart_locks.withdraw(target, name, target.copies.entries[name].record, NO_FILE if content else None)
         if content:
             await self._merges.resync_merged_charts(target.patient)
@@ -642,6 +649,7 @@ class ChartSynchroniser:
                 size_bytes = 0
         if batch:
             await self._ingest_batch(target, batch, sync_result)
+        # Ingested, but with a problem: the empty digest makes the next pull try again.
         for name in {each.entry for each in sync_result.problems} & sync_result.outcomes.keys() & changed.keys():
             target.copies.entries[name] = replace(target.copies.entries[name], digest="")
 

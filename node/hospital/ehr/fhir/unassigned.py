@@ -1,4 +1,8 @@
-"""Withholds the records that came while two people's charts were merged, until the desk has said whose they are."""
+"""Withholds the records that came while two people's charts were merged, until the desk has said whose they are.
+
+They are listed in the chart's ``StoredChartRelations.unassigned``, as pairs of the other chart and a record. That list
+withholds them from readers, and gives the desk its task ``assign``.
+"""
 
 from collections.abc import Collection
 

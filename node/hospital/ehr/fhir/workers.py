@@ -1,4 +1,12 @@
-"""Schedules chart syncs. Three workers run concurrently, so that an emergency waits for no other chart."""
+"""Schedules chart syncs. Three workers run concurrently, so that an emergency waits for no other chart.
+
+* ``PrioritySyncWorker`` copies the few types that a physician needs first, and then hands the chart on.
+* ``FullSyncWorker`` copies whole charts. It stores its jobs, so they outlast a restart.
+* ``PeriodicSyncWorker`` refreshes old copies, and repeats failed searches.
+
+A job is a patient's DID, and a *kind* is a FHIR type. A chart is *kept current* if it is refreshed without a reader
+(``SyncTriggers.is_kept_current``). ``node.hospital.ehr.progress`` explains the fields of a chart's state.
+"""
 
 import heapq
 import math
@@ -50,6 +58,7 @@ class SyncScheduler:
             else:
                 self.urgent.discard(each)
         others = [each for each in patients if each not in chosen]
+        # If a chart has finished, the EHR works, so the others need not wait for the worker's retry.
         if len(failed) < len(chosen):
             self._worker.enqueue(*others)
         return [*failed, *others]
@@ -185,6 +194,7 @@ class PeriodicSyncWorker(Worker[bytes]):
         now_ms = self._context.wall_ms()
         due = await self._synchroniser.due_types(patient)
         since_ms = self._synchroniser.fresh_since_ms() if is_kept_current else 0
+        # ``due`` is None for a chart that is no longer synchronised. Its pull then only clears the state.
         kinds = [kind for kind in due or () if _needs_search(state, kind, since_ms, now_ms)]
         outcome = await self._synchroniser.pull(patient, kinds) if kinds or due is None else ChartSyncOutcome.DONE
         if due and not (kinds or is_kept_current or state.problems):
@@ -228,6 +238,7 @@ def _needs_search(state: ChartSyncState, kind: str, since_ms: int, now_ms: int) 
     """Tell whether a type is searched although nobody reads it. ``since_ms`` is 0 unless it is kept current."""
     if state.retry_times_ms().get(kind, math.inf) <= now_ms or state.failed_ms.get(kind, math.inf) < since_ms:
         return True
+    # A type with a problem is searched again after a day at the latest.
     if any(each.kind in (kind, WHOLE_CHART) for each in state.problems):
         since_ms = max(since_ms, now_ms - RETRY_MS_MAX)
     return kind not in state.failed_searches() and bool(state.outdated([kind], 0, since_ms))

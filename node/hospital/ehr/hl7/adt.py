@@ -142,6 +142,7 @@ class AdtHandler:
         former = self._former_mrns(event, stated)
         # Some senders repeat the retired MRN in PID-3.
         mrns = [each for each in mrns if each not in former] or mrns
+        # ``mrns`` begins with one that has a chart. The others may only have that chart, a match of it, or none.
         if event in ADMISSIONS and (chart := charts[mrns[0]]) and len(mrns) > 1:
             matched = (await in_thread(self._index.relations.relations, chart)).matched
             if {*charts.values()} - {None, chart, *matched}:
@@ -158,6 +159,7 @@ class AdtHandler:
         for each in stated.identifiers:
             if national & each.authorities:
                 listed.append({"system": self._national_system, "value": each.value})
+            # These identifier types (CX-5) under another authority are the patient's MRNs at other hospitals.
             elif each.kind in ("MR", "MRN", "PI") and own.isdisjoint(each.authorities):
                 listed += [{"system": name, "value": each.value, "type": MRN_TYPE} for name in each.authorities]
         report = self._index.store.report_of(mrn, stated.resource | {"identifier": listed})

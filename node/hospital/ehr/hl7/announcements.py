@@ -9,7 +9,9 @@ from node.hospital.ehr.progress import ChartSyncState
 
 RECHECK_MS = 60_000
 """The laboratory's message often reaches the node before the EHR has filed it."""
+# Documents and results. Their types are searched at once, and again after ``RECHECK_MS``.
 _RECHECKED = ("MDM", "ORU", "OUL")
+# HL7's result statuses: deleted, wrong patient, and cancelled or not obtainable.
 _DELETING_STATUSES = {"D", "W", "X"}
 _RESULTS = ("DiagnosticReport", "Observation")
 _MEDICINES = ("MedicationRequest", "MedicationStatement", "MedicationAdministration", "MedicationDispense")

@@ -1,4 +1,13 @@
-"""Checks an HL7 v2 message, and derives its entry in the inbox."""
+"""Checks an HL7 v2 message, and derives its entry in the inbox.
+
+The *entry* is what the inbox knows without reading the message (``InboxEntry``). A message has one of four fates:
+
+* It is whole and has this hospital's MRNs, and waits for its turn.
+* It has no such MRN, so it is *unusable* for now. It is kept whole, and *parked*: set aside until something changes.
+* It is damaged, cut or unsupported, so unusable too. If it protects a patient, or names one and has content that would
+  be stored, its beginning is kept and parked, so that readers get a gap.
+* Otherwise, or if it is for training, it is refused and nothing is kept.
+"""
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
@@ -127,6 +136,7 @@ class MessageDescriber:
         identifiers = [each.value for patient in patients for each in patient.identifiers]
         entry = self._build_entry(message, kind, event, repr((control_id(message), identifiers)))
         types = {*entry.types}
+        # The missing end may have had any type that this kind of message gives.
         if is_cut and self._is_stored(kind):
             types.update(CONVERTED_MESSAGES.get(kind, ()))
         if not (types and patients) and not self.protections_in(patients):

@@ -5,9 +5,13 @@ import logging
 from node.hospital.ehr.progress import HOSPITAL, SyncProblem, SyncStateStore
 from node.hospital.vault.errors import VaultError
 
+# The message is damaged, lacks a segment, or is not supported.
 INVALID = "source.message_invalid"
+# None of its identifiers is an MRN of this hospital.
 NO_MRN = "source.message_no_number"
+# Its MRN has no chart, and cannot get one yet.
 NO_CHART = "patient.unknown"
+# Its content is not stored, and the node no longer has it.
 DISCARDED = "source.message_discarded"
 _OF_ONE_MESSAGE = ("Message", "Discarded")
 """The kinds of problems whose entries end with a control id."""

@@ -301,12 +301,14 @@ class Hl7Inbox(SingleJobWorker):
 
     async def _attempt(self, entry: InboxEntry) -> MessageFailure | str:
         try:
+            # Such an entry may be an unusable message's. Today's settings and patients may make that usable.
             if entry.identifiers or entry.people or not entry.mrns:
                 entry = await self._describe_again(entry)
             found = await in_thread(self._read, entry, reads_only=True)
             outcome = await self._carry_out(entry, *found) if found else "removed"
             await in_thread(self.store.remove, entry)
         except StayNotStoredError as error:
+            # The admission or discharge has taken effect. The message is parked only for its Encounter.
             return MessageFailure(error.code, str(error), "stay")
         except (Hl7MessageError, PatientRegistrationError) as error:
             return MessageFailure(error.code, str(error), "transient" if error.is_transient else "refused")
@@ -346,6 +348,7 @@ class Hl7Inbox(SingleJobWorker):
 
     async def _carry_out(self, entry: InboxEntry, notice: Hl7Event, message: bytes) -> str:
         outcome = await self._handler.carry_out(notice, message)
+        # A corrected resend replaces the parked message.
         if self._queue.parked:
             for each in self._queue.of_mrns((*entry.mrns, *self._describer.people_in(notice.subjects))):
                 if each.is_parked and (each.content == entry.content or await self._is_mended_by(each, message)):

@@ -26,6 +26,7 @@ class MessageFailure(Struct, frozen=True):
 
     code: str
     detail: str
+    # A ``transient`` failure is retried soon, and the patient's later messages wait. The other two park the message.
     kind: Literal["transient", "refused", "stay"]
 
 
@@ -214,6 +215,7 @@ class DiscardedMessages:
         with self._changing:
             for mrn in mrns:
                 listed = self._lists.get(mrn) or {}
+                # The empty key collects the further messages. No resend ends that gap.
                 key = content if content in listed or len(listed) < DISCARDED_MAX else ""
                 self._lists.put(mrn, listed | {key: sorted({*listed.get(key, ()), *types})})
 

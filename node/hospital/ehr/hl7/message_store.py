@@ -152,6 +152,7 @@ class Hl7MessageStore:
         if (clinical := await in_thread(self._convert, message, notice.kind)) is None:
             return _EVENT_ONLY if notice.kind == "ADT" else "ignored"
         mrns = {each for some, _ in patients for each in some}
+        # Such a message has no allergy, diagnosis or result. Its only content is the Encounter.
         is_only_stay = notice.kind == "ADT" and not clinical_segments(message)
         if not is_wanted:
             return _EVENT_ONLY if is_only_stay else await self._discard(clinical, notice.kind, mrns)
@@ -238,6 +239,7 @@ class Hl7MessageStore:
             if await in_thread(self._must_have_no_chart, mrns):
                 return "withheld"
             raise Hl7MessageError(NO_CHART, "no chart has the MRN in PID-3; the message waits for the registration")
+        # After a freeze or during a hold, the message waits. Any other obstacle, such as an opt-out, withholds it.
         obstacle = await self._synchroniser.why_blocked(chart)
         if obstacle == FROZEN or (not obstacle and await in_thread(self._index.store.is_held, chart)):
             detail = "the patient's identity is in doubt; the message waits for the registration desk"
@@ -254,6 +256,7 @@ class Hl7MessageStore:
         if (made := await self._add_to_chart(clinical, notice, chart, mrns)) is None:
             return "withheld"
         await self._complete(clinical, IdKind.RECORD.parse(made.first))
+        # With these two verdicts, ingest has added no version.
         is_new = made.answer not in ("same", "older")
         if stated and is_new:
             await in_thread(self._repeats.remember, chart, stated, made.first)

@@ -1,4 +1,14 @@
-"""Withholds the messages of a visit that the EHR has moved to another patient, until the desk decides."""
+"""Withholds the messages of a visit that the EHR has moved to another patient, until the desk decides.
+
+An A44 or A45 says that an account or a visit was booked under the *wrong* MRN, and belongs to the *right* one. Here, a
+*number* is a visit's or an account's (PV1-19, PID-18). A move is stored in three places:
+
+* ``MOVED_NUMBERS`` has the numbers, so that later messages under the wrong MRN are withheld too.
+* Both MRNs get an ``MrnReview`` of the kind ``account``. The records in its ``withheld`` are the desk's task.
+* The wrong chart's ``StoredChartRelations.unassigned`` has the same records, and keeps readers from them.
+
+The desk withdraws the right patient's messages, and releases the rest. No record moves to the other chart.
+"""
 
 import logging
 from collections.abc import Collection, Iterator, Mapping

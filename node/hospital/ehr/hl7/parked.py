@@ -1,4 +1,9 @@
-"""Has parked messages tried again when their patient's entry has changed, and drops those that no chart waits for."""
+"""Has parked messages tried again when their patient's entry has changed, and drops those that no chart waits for.
+
+A *parked* message has been refused, and stays in the inbox while later ones pass it. Its *situation* is a hash of all
+that could change the result, such as its patient's entry in the master patient index. A message is retried once in each
+situation. It can expire only after that retry, and only if it is unusable or has no chart. It leaves a gap.
+"""
 
 from collections import deque
 from collections.abc import Iterable, Sequence

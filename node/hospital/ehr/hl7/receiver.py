@@ -1,4 +1,8 @@
-"""Puts each HL7 v2 message into the inbox, and acknowledges it as ``source.mllp_ack`` says."""
+"""Puts each HL7 v2 message into the inbox, and acknowledges it as ``source.mllp_ack`` says.
+
+With ``received``, the acknowledgement follows as soon as the message is on the disk. With ``committed``, it waits until
+the message is carried out. AA accepts a message. A rejection that ``is_transient`` asks for a resend.
+"""
 
 from msgspec.structs import replace
 
@@ -115,6 +119,7 @@ class Hl7Receiver:
         entry = await self._add_to_inbox(message, fault)
         is_waiting = self._settings.mllp_ack == "committed"
         failure = await self._inbox.carry_out_now(entry.id) if is_waiting else entry.failure
+        # After ``stay``, the event has taken effect, and only its Encounter is not stored.
         if failure is None or failure.kind == "stay":
             return None
         return Hl7Rejection(failure.code, failure.detail, failure.kind == "transient")

@@ -8,6 +8,7 @@ WEEK_HOURS = 7 * 24
 WEEKS_KEPT = 4
 WEEKS_MIN = 2
 """One busy week may have been a migration."""
+# Two consecutive hours are busy with so many messages together.
 USUAL_MESSAGES_MIN = 10
 REFUSALS_MIN = 10
 REFUSALS_RECENT_MS = 2 * 3_600_000

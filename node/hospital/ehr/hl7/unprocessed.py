@@ -1,4 +1,11 @@
-"""What a message in the inbox means for readers: it is a gap, and it may restrict reads. It never opens anything."""
+"""What a message in the inbox means for readers: it is a gap, and it may restrict reads. It never opens anything.
+
+| message | the gap's cause |
+|---|---|
+| waits for its turn | ``copying``, for its own types and those that it announces on the FHIR server |
+| is parked, or was discarded | ``refused``, for its own types |
+| merges, links or separates patients, or moves a visit | also ``identity``, for all types |
+"""
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 
@@ -109,6 +116,10 @@ class UnprocessedMessageEffects:
             raise ReleaseRefusedError(MISFILED, refusal_message(MISFILED))
 
     def _is_barred_by(self, entry: InboxEntry, permit: AccessEntry, chart: bytes) -> bool:
+        """Tell whether a message's protection will forbid a read, as ``node.hospital.people.protections`` decides it.
+
+        A permit with a ``case`` is an emergency's. One with a real consent is never barred.
+        """
         policy = self._settings.protected_patients
         if permit.case:
             return policy == "closed" and is_unclaimed_patient(self._context.state, chart)

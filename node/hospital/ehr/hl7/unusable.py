@@ -56,4 +56,5 @@ def _segments_without_files(message: bytes) -> set[bytes]:
 
 
 def _is_file(segment: bytes) -> bool:
+    """Tell whether a segment is an OBX whose value type (OBX-2) is encapsulated data, such as a PDF."""
     return segment.startswith(b"OBX") and segment.split(segment[3:4] or b"|", 3)[2:3] == [b"ED"]

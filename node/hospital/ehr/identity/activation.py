@@ -50,6 +50,12 @@ _LOOKALIKES = str.maketrans("OIL", "011")
 _CODE_LENGTH = 12
 _TYPED_LENGTH_MAX = 32
 
+# ``node/servers/api/own_charts.py`` turns all but the first two into refusals.
+# * requested: a letter is ordered. activated: the account acts for the chart.
+# * no_chart: her hospital knows no match there. not_checked: it has not checked her identity.
+# * needs_desk: no letter comes, for a reason that is not told. not_offered: that hospital posts none, or its release or
+#   the protocol is too old.
+# * wrong_code: no valid letter has this code. unreachable: try again later.
 Outcome = Literal[
     "requested", "activated", "no_chart", "not_checked", "not_offered", "needs_desk", "wrong_code", "unreachable"
 ]
@@ -204,6 +210,8 @@ class ChartActivationService:
         """Return this hospital's unclaimed charts that match an account by themselves. This blocks."""
         person = self._index.person_of(account)
         direct = {each.chart for each in self._index.relations.relations(account).graded if each.by != BY_MERGE}
+        # ``merged``: it has an MRN here. ``auditable``: it is unclaimed, and the match rests on more than the other
+        # hospital's word, or on an activation.
         return [each for each in person.merged if each in person.auditable and each in direct]
 
     async def _may_hand_over(self, chart: bytes, account: bytes) -> bool:

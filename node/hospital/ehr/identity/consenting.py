@@ -173,7 +173,10 @@ class ConsentingPatientIndex(PersistentPatientWorker):
 
 
 def _row_names(person: Demographics) -> set[str]:
-    """The store keeps the name of a value only as a keyed hash."""
+    """Return the keys of a person: birth date and first given name, with each word of a family name.
+
+    The store keeps the name of a value only as a keyed hash.
+    """
     givens = name_tokens(person.given)[:1] if person.birth_date else []
     return {f"{person.birth_date} {one} {other}" for one in givens for other in person.family_tokens}
 

@@ -515,9 +515,11 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
             return member not in silent
         links = [each for each in relations.graded if is_hospital_of_chart(context.state, member, each.chart)]
         is_matched = any(each.grade == "match" for each in links)
+        # Here, held means that an undecided consent form stops her new matches. The hospital stays in ``to_ask``.
         is_held = bool(traits) and not is_matched and await self.may_have_opted_out(chart)
         if is_held:
             traits = None
+        # A hospital that has only stated a link gets the desk's decisions, but no traits.
         is_stranger = bool(traits and links and not await self._may_learn_traits(member, chart, traits))
         if is_stranger:
             traits = None
@@ -533,6 +535,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         self._outdated.discard(member)
         if response is None or not await context.catch_up(response.height):
             return False
+        # After a newer request, this response may be outdated. The next round asks again.
         if (await in_thread(self._relations.relations, chart)).revision != relations.revision:
             return False
         # Attack: it claims to have compared traits that it never got, so as to get them the next time.

@@ -208,8 +208,12 @@ class MatchedChartFinder:
         states = [*filter(None, map(store.state_of, mrns))]
         person = self._index.person_of(chart)
         matches = self._unheld_matches(person)
+        # A held MRN, an undone merge or a moved visit puts the chart's content in doubt. A review of the kind ``link``
+        # does not, because nothing was joined.
         is_reviewed = any(each.hold or any(review.kind != "link" for review in each.reviews) for each in states)
         is_treated = bool(mrns) and self._index.treatments.current(chart) is not None
+        # ``caretrace.answers.gaps`` has each cause's message. ``is_own``: the reader is the patient, or acts for her.
+        # ``matches`` is shorter than ``same`` if one of the charts is held, or if there are too many.
         causes = {
             "identity": is_reviewed or self._awaits_assignment(chart, relations) or len(matches) < len(person.same),
             "possible_match": not is_own and bool(person.possible),

@@ -236,6 +236,8 @@ class MasterPatientIndex:
 
     async def link_charts(self, chart: bytes, other: bytes, grade: LinkGrade, by: str = "") -> None:
         """Store how a chart is related to another one, tell its hospital, and adjust the treatments."""
+        # ``ended``: a chart has lost its MRNs, or the desk has ended an outdated link. Unlike ``distinct``, it does not
+        # say that they are two people. ``is_review`` gives the desk a task.
         link = ChartLink(chart=other, grade=grade, by=by, is_review=grade == "possible")
         is_local = bool(await in_thread(self.store.mrns_of, other))
         if is_local and grade in ("match", "possible"):

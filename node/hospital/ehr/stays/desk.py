@@ -31,6 +31,7 @@ class VisitConfirmations:
             return None
         plans = (each for each in situation.visits if each.state == "planned" and not each.is_held)
         coming = [each for each in plans if not 0 < each.planned_s < now_s - AROUND_PLAN_S]
+        # At the time 0, no stay has lapsed yet, so the last call finds the lapsed ones.
         found = find_open_stays(situation, limits, now_s) or coming or find_open_stays(situation, limits, 0)
         return found[-1] if found else None
 

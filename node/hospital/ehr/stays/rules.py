@@ -1,4 +1,18 @@
-"""Derives the treatment that the ledger should have for a chart (docs/spec/stays.md)."""
+"""Derives the treatment that the ledger should have for a chart (docs/spec/stays.md).
+
+All functions are pure. Each visit and each *declaration* by hand gives *care periods*, and the treatment is the union
+of the current ones. ``visits`` explains a visit's fields. A *stay* is an inpatient's visit.
+
+A feed may lose a discharge, and the chart must not stay open for ever. So:
+
+* A stay without a message for ``silent_s`` is *silent*, and the desk is asked. It *lapses* ``DESK_WAIT_S`` later.
+* The end of a stay *supersedes* the patient's earlier open visits and plans.
+
+``limits.length_s`` is 0 if visits open no treatment. A period has *slack*, so that not every review prolongs it.
+
+Example: ``treatment_days`` is 14. An admission gives a period of 14 days with 7 days of slack. So the ledger's
+treatment is prolonged once a week, until the discharge comes or the stay lapses.
+"""
 
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
@@ -15,6 +29,7 @@ AROUND_PLAN_S = 3 * DAY_S
 SILENT_S = 21 * DAY_S
 DESK_WAIT_S = 14 * DAY_S
 """How long the desk has to confirm a stay that has had no message for ``SILENT_S``. Then it ends."""
+# The slack of an outpatient visit.
 _NEGLIGIBLE_S = 3600
 
 
@@ -129,6 +144,8 @@ def _supersedes(stay: Visit, visit: Visit) -> bool:
     if stay.state == "cancelled" or not stay.admitted_ms:
         return False
     # A patient has one stay at a time. Visits to clinics, before or during it, end with it.
+    # Another stay must have begun before this one did, and a visit to a clinic before its discharge. The sender's times
+    # decide if both are known and differ. Otherwise the order of arrival does.
     stated_s, arrived_ms = (stay.began_s, stay.admitted_ms) if visit.is_open_stay else (stay.event_s, stay.changed_ms)
     if stated_s and visit.began_s and stated_s != visit.began_s:
         return visit.began_s < stated_s
@@ -147,6 +164,8 @@ def _periods_of(visit: Visit, limits: TreatmentLimits, now_s: int) -> Iterator[C
     elif visit.state == "open":
         yield replace(period, end_s=last_seen_s + max(limits.length_s, limits.follow_up_s), slack_s=_NEGLIGIBLE_S)
     elif visit.state == "planned":
+        # The days around the date, and the time after the desk has opened it early. Without a date or a confirmation,
+        # that period lies in 1970, and ``care_periods`` drops it.
         yield replace(period, start_s=visit.planned_s - AROUND_PLAN_S, end_s=visit.planned_s + AROUND_PLAN_S)
         yield replace(period, end_s=visit.confirmed_s + limits.length_s)
     elif visit.state == "ended" and visit.has_died and limits.follow_up_s < half_s:

@@ -107,6 +107,8 @@ class SituationReader:
     def situation_of(self, chart: bytes, row: ChartTreatment) -> Situation:
         """Return what decides about a chart with this row."""
         context = self._context
+        # ``sources`` are this hospital's other charts of the person. Their visits, declarations and restrictions count
+        # for this chart too. That is how a treatment extends to a match at another hospital.
         matched = self.person_of(chart).merged
         own = {each for match in matched for each in (match, *self.person_of(match).merged)} - {chart}
         sources = [each for each in sorted(own) if chart in self.person_of(each).same]
@@ -116,6 +118,7 @@ class SituationReader:
             sources = []
             if row.declared and row.declared.is_adopted:
                 row = replace(row, declared=None)
+        # A chart from which the patient has excluded this whole hospital inherits no treatment.
         if sources and is_member_excluded(context.state, chart, context.member, [context.now_s()]):
             sources = []
         rows = [row, *filter(None, map(self.rows.get, sources))]

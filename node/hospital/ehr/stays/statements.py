@@ -1,4 +1,9 @@
-"""Reads what an HL7 v2 message says about its visit."""
+"""Reads what an HL7 v2 message says about its visit.
+
+The ADT event decides if it is an admission, a discharge, a plan or a cancellation. Other messages count by their
+patient class (PV1-2) and their times (PV1-44, PV1-45), mostly as weaker evidence. ``visits`` explains the result's
+fields.
+"""
 
 from datetime import datetime
 from zoneinfo import ZoneInfo
@@ -19,6 +24,7 @@ ADMISSIONS = (*ARRIVALS, *CLASS_CHANGES, CANCELLED_DISCHARGE)
 _CANCELLED_PLANS = [code for code, event in CANCELLATIONS.items() if event is VisitEvent.PLAN_CANCELLED]
 _CANCELLED_VISITS = [code for code in CANCELLATIONS if code not in _CANCELLED_PLANS]
 DISCHARGES = (DISCHARGE, *_CANCELLED_VISITS)
+# They move an account, or a visit, to another patient.
 VISIT_MOVES = ("A44", "A45")
 _STATES: dict[str, tuple[VisitState, Evidence]] = {
     **dict.fromkeys(ADMISSIONS, ("open", Evidence.VISIT_EVENT)),
@@ -31,6 +37,7 @@ _WITHOUT_REAL_DISCHARGE_TIME = (CANCELLED_DISCHARGE, "A16", "A25")
 """Their PV1-45 is that of a cancelled or a pending discharge."""
 _ABOUT_THE_PERSON = ("A28", "A29", "A31")
 """Their PV1 is only there because the syntax needs one."""
+# Inpatient and obstetrics.
 _INPATIENT_CLASSES = ("I", "B")
 _PREADMITTED = "P"
 _TRANSFER = "A02"
@@ -93,6 +100,7 @@ def _state_of(notice: Hl7Event, *, is_ahead: bool, is_discharged: bool) -> tuple
     if is_discharged:
         return "ended", Evidence.VISIT_EVENT if is_adt else Evidence.PATIENT_CLASS
     if by_event:
+        # An admission that lies ahead counts as a pre-admission.
         return _STATES["A05"] if is_ahead and by_event[0] == "open" else by_event
     if is_ahead:
         return "planned", Evidence.PATIENT_CLASS

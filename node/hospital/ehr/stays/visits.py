@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from caretrace.protocol.treatment import Reason
 
+# ``mentioned``: messages have named the visit, but none has said how far it is. It opens no treatment.
 VisitState = Literal["mentioned", "planned", "open", "ended", "cancelled"]
 UNNUMBERED = "without a number: "
 """With the reason, this is the key of a visit that has no PV1-19."""
@@ -26,9 +27,13 @@ ZONES_S = 86_400
 class Evidence(IntEnum):
     """How directly a message states a visit's state. Weaker evidence never overrides stronger. Values are stored."""
 
+    # The message only names the visit.
     NONE = 0
+    # It is inferred from PV1, as in a result or an update.
     PATIENT_CLASS = 1
+    # A pre-admission or its cancellation, or the transfer of an inpatient.
     PLANNING_EVENT = 2
+    # An admission, a discharge or their cancellation.
     VISIT_EVENT = 3
 
 
@@ -161,4 +166,5 @@ def _overrides(stated: Visit, known: Visit, *, reopens: bool) -> bool:
         return stated.event_s > known.event_s
     # An emergency ward discharges in the same minute in which a ward admits, often under one number.
     is_taken_in = stated.is_open_stay and known.reason == "outpatient" and bool(known.admitted_ms)
+    # The times do not decide, so the later arrival wins. But it undoes a discharge only in these two cases.
     return reopens or is_taken_in or known.state != "ended"

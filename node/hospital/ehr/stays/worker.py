@@ -69,6 +69,7 @@ REVIEW_EVERY_S = 6 * 3600
 CHARTS_AT_ONCE = 32
 _RETRIES_KEPT = 8
 _SCANNED = "treatments of earlier releases"
+# The ledger's refusals of a change that is in force already.
 _UNCHANGED = ("treatment.same", "treatment.not_found")
 _Change = DeclareTreatment | EndTreatment
 
@@ -305,6 +306,7 @@ class TreatmentWorker(PersistentPatientWorker):
             is_voted_off = any(each and each[0] > now_s for each in row.expected)
             row = replace(row, declared=None if is_voted_off else row.declared)
         elif terms not in row.expected:
+            # ``each[0]`` is an expected end. If the ledger's is before them all, somebody has ended or shortened it.
             if all(each and each[0] > (entry.end_s if entry else 0) for each in row.expected):
                 row = replace(row, declared=None, ended_ms=max(row.ended_ms, row.expected_ms))
             if entry:
