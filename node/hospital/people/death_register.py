@@ -1,4 +1,8 @@
-"""Answers "has this person died?" for the desk, the banner, treatments and mail. All methods block on the disk."""
+"""Answers "has this person died?" for the desk, the banner, treatments and mail. All methods block on the disk.
+
+``deaths`` has the rules. A *statement* is one source's word under one MRN. The demographics have a copy of the result,
+which ``has_death_copy`` marks, so that it is not taken for a further statement.
+"""
 
 from node.hospital.member.context import MemberContext
 from node.hospital.people.deaths import (

@@ -1,6 +1,10 @@
 """Derives whether a person has died from what each source has stated under each of their MRNs. Pure.
 
 A merge copies no statement, so undoing it leaves each MRN with what was stated under it.
+
+A report's ``death`` is a date, ``yes`` without one, ``no`` for alive, or empty if it says nothing. ``event_s`` is the
+sender's time of the event, or 0. A source can take back only its own statement. Under the same MRN, that removes the
+statement. Under another MRN of the person, it is at most *retracted*, and counts again if the two are separated.
 """
 
 from collections.abc import Iterable, Mapping

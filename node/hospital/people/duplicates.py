@@ -27,7 +27,8 @@ def find_duplicates(
         if other.did is None or other.did in seen:
             continue
         grade, traits = grade_match(person, index.real_traits(other.person))
-        # The hospital itself has told these two apart.
+        # ``traits`` says whether each trait that both have agrees. If one of these two differs, the hospital itself has
+        # told the patients apart.
         is_namesake = False in (traits.get("national identifier"), traits.get("birth order"))
         may_be_newborn_twin = "given name" not in traits and "national identifier" not in traits
         if not grade or is_namesake or may_be_newborn_twin:

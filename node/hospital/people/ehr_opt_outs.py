@@ -1,4 +1,13 @@
-"""Stores a patient's choices about sharing that the EHR reports, and keeps her protection flags and tasks in step."""
+"""Stores a patient's choices about sharing that the EHR reports, and keeps her protection flags and tasks in step.
+
+A *choice* is what one *source* says: a Consent, or a form in a CON segment. ``node.formats.fhir.privacy_choices``
+defines its ``reading``. Each change writes three things under the patient's MRNs, in one transaction:
+
+* her general refusals and permissions, of which ``opt_out_rules`` decides which hold;
+* a flag in ``protections`` for each refusal that holds. Only these flags close her chart;
+* a task in ``partial_refusals`` for each choice that the desk must read. Passing a choice with any reading but ``task``
+  or ``undecided`` there ends its source's task.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -172,6 +181,7 @@ class EhrOptOuts:
                 yield replace(choice, reading="opt-out")  # The desk has said so when it first came.
                 continue
             if choice.source in closing:
+                # The refusal holds, but its source no longer states it. So the desk must ask her.
                 is_task = choice.reading in ("unknown", "unrelated", "missing")
             else:
                 # Without a date or a number, a new refusal looks like a resend of the one that has ended.

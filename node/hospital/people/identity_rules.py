@@ -1,4 +1,13 @@
-"""Decides whether two sets of demographics describe one person: under one MRN, or at two hospitals. Pure."""
+"""Decides whether two sets of demographics describe one person: under one MRN, or at two hospitals. Pure.
+
+* ``compare`` is for one MRN. It assumes the same person, unless a trait differs that a person keeps for life. So a new
+  family name or address is no conflict.
+* ``grade_match`` is for two charts. It needs evidence: a ``match`` takes an identifier, the birth date and the given
+  name, or a desk's confirmation. With less, it is at most ``possible``.
+
+A trait that one side lacks neither agrees nor differs. Callers first blank the *placeholders*, such as "John Doe".
+docs/spec/identity.md has these rules for integrators.
+"""
 
 import re
 from collections.abc import Collection
@@ -10,14 +19,17 @@ from node.formats.fhir.patient_matching import KEPT_MAX, Demographics, is_within
 
 LinkGrade = Literal["match", "possible", "distinct", "ended"]
 """One person, perhaps one person, two people; or one chart has lost its MRNs to another."""
+# These texts are stored in links, and sent to other hospitals.
 Trait = Literal["given name", "family name", "birth date", "birth order", "national identifier", "address", "MRN"]
 
+# Words in the name of a patient whom nobody has identified, and in the given name of a newborn who has none yet.
 _UNIDENTIFIED = frozenset({"unknown", "unidentified", "unk", "trauma", "anonymous", "unbekannt", "notfall", "nn"})
 _UNNAMED = frozenset({"baby", "newborn", "infant", "twin", "male", "female", "bb", "bg"}) | frozenset(
     {"neugeborenes", "säugling", "zwilling", "junge", "knabe", "mädchen", "männlich", "weiblich"}
 )
 _NO_HOME = frozenset({"unknown", "unk", "homeless", "fixed", "nfa", "zz", "unbekannt", "ofw", "wohnsitz", "obdachlos"})
 """Words of addresses that many patients share, such as "No fixed abode, ZZ99 3VZ"."""
+# A birth date up to this day stands for an unknown one.
 _LAST_PLACEHOLDER_DAY = "1901-01-01"
 
 
@@ -101,6 +113,7 @@ def compare(known: Demographics, reported: Demographics, baseline: Demographics 
     traits = conflicting_traits(replace(baseline, given=""), reported)
     if "birth date" in traits and reported.birth_date == known.birth_date:
         traits.remove("birth date")
+    # A given name that differs from the current one conflicts, unless the baseline has that name, or none.
     if agreeing.get("given name") is False and name_tokens(baseline.given) not in ([], name_tokens(reported.given)):
         traits.insert(0, "given name")
     if not traits:
@@ -158,6 +171,7 @@ def apply_demographics_update(current: Demographics, new: Demographics) -> Demog
     # "Baby Girl" has no tokens, and is replaced only by a name.
     person = replace(person, given=person.given or (current.given if new.family in ("", current.family) else ""))
     former = (each for each in (*current.former, *person.former) if each != person.family)
+    # A version is given name, family name and birth date. One without a birth date is not kept.
     earlier = (each for each in (*current.earlier, current.version, *new.earlier) if each != person.version and each[2])
     return replace(person, former=(*dict.fromkeys(former),)[-KEPT_MAX:], earlier=(*dict.fromkeys(earlier),)[-KEPT_MAX:])
 

@@ -297,6 +297,7 @@ class WrappedKeyBackupStore:
 # --- Key boxes --------------------------------------------------------------------------------------------------------
 
 
+# ``node/web/js/boxes.js`` builds and signs the lists. It has this limit, ``ENTRIES_MAX`` and the fields' order too.
 BOXES_MAX = 8
 """For each key. While a key is being replaced, a list has boxes of both."""
 ENTRIES_MAX = 32
@@ -400,6 +401,7 @@ class _VerifiedList:
 
     def lacks(self, earlier: "_VerifiedList") -> tuple[WrappedKeyBackup, ...]:
         """Return the changes in an earlier list of the same key that this one was made without."""
+        # Nothing was missed if this list directly follows the earlier one.
         if earlier.age != self.age or earlier.rank >= self.rank or earlier.content.time_ms == self.content.previous_ms:
             return ()
         return tuple(box for box in _merged(self.content.boxes, earlier.content.boxes) if box not in self.content.boxes)

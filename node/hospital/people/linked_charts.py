@@ -2,6 +2,17 @@
 
 ``possible_matches`` finds charts that may be the same person's, and ``links`` those that are (docs/adr/0079).
 The master patient index adds graded links, across which clinicians read (docs/adr/0080).
+
+A chart has three kinds of relations, all in its ``StoredChartRelations``:
+
+* ``links`` are signed by the patient with both keys.
+* ``namesakes`` are the charts that may be hers. They only *restrict*: their exclusions apply to this chart too, until
+  somebody finds that the two are ``distinct``.
+* ``graded`` are the index's links: ``match``, ``possible``, ``distinct`` or ``ended`` (``identity_rules``).
+
+``person`` derives from them which charts are one person's. The row is in ``RELATIONS``, or in ``_UNRELATED`` if it only
+says which hospitals were asked. A new field must also be handled in ``copy_predecessor_relations``, or a merger of
+hospitals drops it.
 """
 
 from collections.abc import Callable, Iterable, Iterator

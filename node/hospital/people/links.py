@@ -185,6 +185,7 @@ def _keeps_links(state: StateReader, member: str, patient: bytes) -> bool:
 def _holders_to_tell(store: ChartRelationStore, state: StateReader, charts: Sequence[bytes]) -> set[str]:
     """Return the members that hold records of one chart or its matches, or may soon, while another has an exclusion."""
     excluding = {did for did in charts if has_active_exclusion(state, did)}
+    # The charts to which another chart's exclusion applies.
     restricted = {did for did in charts if excluding - {did}}
     # A hospital that was not asked must not learn a link by merely stating a match.
     matches = {match for did in restricted for match in person_of(store, state, did).verified}

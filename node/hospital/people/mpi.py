@@ -3,6 +3,20 @@
 The ADT feed, the EHR's Patient resources and the registration desk supply events. ``apply_mpi_event`` returns the
 changed entries and the effects, which ``node.hospital.ehr.identity.patient_index`` carries out. Each effect is
 idempotent.
+
+An *entry* is one MRN with its person, its chart if it has one, and its state. ``mpi_store`` loads and stores entries.
+
+An *overlay* is a report of another person under a known MRN. It is found by comparing the report with the entry and its
+*baseline* (``identity_rules.compare``). Without a chart, the MRN simply passes to the new person. With a chart, the MRN
+is *held*: the entry keeps its patient, and the hold collects what comes about the other person, also her admission. The
+desk then confirms either of them, which *releases* the MRN. If only FHIR reads have shown the overlay, a read that fits
+again does too.
+
+Messages may come late. ``event_s`` is the sender's time, or 0 if unknown, and an older report overrules no newer one. A
+person's ``version`` is given name, family name and birth date. Her ``death`` is ``no`` if a source says she lives.
+
+Example: an A01 admits Bob under Ann's MRN. The MRN is held, and no treatment starts. If the desk finds that both are
+one person, the entry takes the new details, and the admission takes effect. Otherwise the admission is dropped.
 """
 
 from collections.abc import Mapping, Sequence
@@ -47,6 +61,8 @@ class SuspectedOverlayHold(Struct, frozen=True):
 class MrnReview(Struct, frozen=True):
     """The desk must check an MRN together with an ``other`` one. ``records`` were withdrawn, and must be sent again."""
 
+    # ``unmerge``: a merge was undone. ``account``: a visit or an account has moved. ``link``: the EHR has linked two
+    # patients whose traits do not clearly agree.
     kind: Literal["unmerge", "account", "link"]
     other: str
     records: tuple[str, ...] = ()
@@ -202,6 +218,7 @@ class AttachMrn(NamedTuple):
     chart: bytes
     mrn: str
     existing_mrn: str
+    # What ``mrn`` is: the survivor or the duplicate of a merge with ``existing_mrn``, or its replacement.
     role: Literal["survivor", "duplicate", "renumbered"]
 
 
@@ -246,6 +263,7 @@ def apply_mpi_event(entries: Mapping[str, MpiEntry], event: IndexEvent) -> MpiTr
             return _confirm_patient(entry, event)
         case MrnReviewChanged(review=review, is_open=is_open):
             others = [each for each in entry.state.reviews if (each.kind, each.other) != (review.kind, review.other)]
+            # This replaces the review of the same kind and MRN. A closed one is left out.
             return MpiTransition((entry.changed(reviews=(*others, *[review] * is_open)),))
         case MrnRelationReported():
             return _relate_mrns(entry, entries[event.other], event)
@@ -261,6 +279,8 @@ def _report_patient(entry: MpiEntry, event: DemographicsReceived) -> MpiTransiti
     is_overlay = _is_overlay(entry, event)
     if is_overlay and entry.chart and event.on_file != "known":
         return _hold_mrn(entry, event) if event.may_hold else MpiTransition()
+    # A report within a merge may be about somebody else, so it gives a chart without a person no baseline. A held entry
+    # keeps its person too, unless this is a FHIR read, and only reads have caused the hold.
     has_no_baseline = entry.chart and entry.person == NOBODY and not event.may_hold
     if has_no_baseline or (state.hold and not (state.hold.is_read and event.is_read)):
         return _update_hold(entry, event)
@@ -270,6 +290,7 @@ def _report_patient(entry: MpiEntry, event: DemographicsReceived) -> MpiTransiti
         if is_overlay and not entry.chart:
             # The MRN has passed to another person.
             entry = entry.changed(deaths=(), has_death_copy=False, merged_with=frozenset())
+    # The patient had this name and birth date before. They fit, but do not replace the newer ones.
     elif is_overlay or (event.is_read and event.person.version in entry.person.earlier):
         return _release_mrn(entry)
     else:
@@ -498,6 +519,8 @@ def _merge_entries(survivor: MpiEntry, duplicate: MpiEntry, how: str, *, has_two
         effects += [AttachMrn(survivor.chart, duplicate.mrn, survivor.mrn, "duplicate")]
         duplicate = _join_chart(duplicate, survivor, is_held=has_two_ids)
     elif survivor.chart and duplicate.chart and survivor.chart != duplicate.chart:
+        # The desk decides if a renumbering meets a second chart, if the national identifiers differ, or if the
+        # duplicate's chart has an owner with a key.
         needs_review = is_renumbering or has_two_ids or duplicate.has_key
         effects += [LinkCharts(duplicate.chart, survivor.chart, "possible" if needs_review else "match")]
         if how != "link":  # After a link, the EHR goes on using both MRNs.
@@ -516,6 +539,7 @@ def _merge_entries(survivor: MpiEntry, duplicate: MpiEntry, how: str, *, has_two
 
 def _join_chart(new: MpiEntry, known: MpiEntry, *, is_held: bool) -> MpiEntry:
     """Return an entry that has joined a chart. Later uses of its MRN must fit the chart's person."""
+    # The entry loses its own person, so that the chart's other MRNs supply it.
     hold = SuspectedOverlayHold(new.person, is_read=False) if is_held else None
     joined = new.changed(baseline=known.state.baseline, is_reported=known.state.is_reported, hold=hold)
     return replace(joined, person=NOBODY)

@@ -50,6 +50,8 @@ from node.hospital.vault.table_rules import (
 )
 from node.hospital.vault.tables import MARK, Table, ValueFamily
 
+# ``known``: an MRN is this patient's. ``another``: one is somebody else's, which wins. If none is anybody's: ``first``
+# for a patient without MRNs, and otherwise ``unfamiliar``.
 MrnMatch = Literal["known", "first", "unfamiliar", "another"]
 
 _NO_TRAITS = IdentityTraits()
@@ -268,6 +270,7 @@ class MrnIndex:
         return any(each.time_ms > move.time_ms and self._has_noted(each) for each in (*history, *traced))
 
     def _has_noted(self, move: MrnMoveInTombstone) -> bool:
+        """Tell whether this store has made a move, or has decided to skip it. A damaged row still shows that."""
         try:
             return self._moved.get(self._move_row_name(move)) is not None
         except (RowDamagedError, DataKeyDamagedError):
@@ -524,6 +527,7 @@ class MrnIndex:
 
 
 def _is_local(mrn: str) -> bool:
+    """Tell whether an MRN is the id of a Patient resource, or was typed without a system."""
     return mrn.startswith(("|", DESK_SYSTEM))
 
 

@@ -1,4 +1,8 @@
-"""The requests in which a hospital asks another who a patient is, on behalf of a clinician."""
+"""The requests in which a hospital asks another who a patient is, on behalf of a clinician.
+
+All services take a ``NameRequest``, and respond with None if the hospital cannot or may not tell. ``patient_details``
+answers them, except ``DISCOVERY_SERVICE``: that is the search before a consent request, in ``patient_search``.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Annotated
@@ -72,6 +76,7 @@ class NameRequest(Value, frozen=True):
     patients: Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=PATIENTS_MAX)]
 
 
+# A patient's DID, name and birth date, and whether they fit the search exactly.
 _Named = tuple[Bytes32, NameText, NameText, bool]
 NamesResponse = Annotated[tuple[_Named, ...], msgspec.Meta(max_length=PATIENTS_MAX)] | None
 NAMES_SERVICE: PeerRpcMethod[NameRequest, NamesResponse] = PeerRpcMethod(

@@ -1,4 +1,13 @@
-"""Decides which of a patient's general refusals in the EHR hold (docs/spec/ehr.md#opt-outs-in-the-ehr). Pure."""
+"""Decides which of a patient's general refusals in the EHR hold (docs/spec/ehr.md#opt-outs-in-the-ehr). Pure.
+
+A *general* choice is about all sharing. Its *source* is where the EHR keeps it: a Consent, or a form in a CON segment.
+``decided`` is when she has signed it, if the EHR says so. Here, a refusal ends only if its source withdraws it, the
+desk ends it, or a permission on the same form is provably later. In doubt it holds, because sharing cannot be undone.
+
+Example: an undated Consent refuses in March, and another undated one permits on the same form in May. She may have
+signed that one first, so the refusal is ``unclear``: it holds, and the desk gets a task. A permission that is dated in
+April ends it.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
@@ -64,6 +73,7 @@ def agree_with_flags(
 
 def apply_choices(stored: Sequence[StoredChoice], choices: Iterable[PrivacyChoice], now_ms: int) -> list[StoredChoice]:
     """Return a patient's stored choices after one message or one search."""
+    # Later than all stored choices, also if the clock was set back.
     now_ms = max([now_ms, *(choice.seen_ms + 1 for choice in stored)])
     stated = defaultdict[str, list[PrivacyChoice]](list)
     for choice in choices:
@@ -105,6 +115,7 @@ def _to_stored(choice: PrivacyChoice, before: Iterable[StoredChoice], now_ms: in
         # If only the setting has changed, a refusal stays one.
         if old.digest == new.digest and (old.is_refusal or not new.is_refusal):
             return old
+        # Only the flag of the old refusal is known. This is taken for its resend, unless it is provably newer.
         if new.is_refusal and not old.digest and not is_provably_later(new.decided, _day(old.seen_ms, -1)):
             return replace(new, seen_ms=old.seen_ms, is_ended_by_desk=old.is_ended_by_desk)
     return new

@@ -56,6 +56,8 @@ _UNDECRYPTABLE = "%d tombstones cannot be decrypted with this home's keys, and a
 _REDACTION_MS = 3600 * 1000
 """A backup that follows an erasure by less than this may have a search log that was not redacted yet."""
 _DAY_MS = 24 * 3600 * 1000
+# The worker's jobs. Each makes and announces the tombstones of new changes. A replay first applies the new and the
+# unfinished tombstones. A sweep also checks some old tombstones and rows again.
 _REPLAY = "replay"
 _CHANGES = "changes"
 _SWEEP = "sweep"
@@ -70,6 +72,7 @@ class _Progress(msgspec.Struct, frozen=True):
     ``is_marked``: the MRNs are marked, so that the EHR does not bring the name back. Release 0.6.0 did not do that.
     """
 
+    # ``begun``: the names are noted here. ``removed``: only the search log is left. ``done``: that is redacted too.
     step: Literal["begun", "removed", "done"]
     people: tuple[Demographics, ...] = ()
     is_marked: bool = False
@@ -138,6 +141,7 @@ class _Eraser:
     async def remove(self, name: bytes, tombstone: Tombstone) -> int:
         """Remove everything but the search log's entries. Return how many addresses or ids there were."""
         data = self._data
+        # A tombstone's ``subject`` is ``names`` for the demographics, or ``log`` for the ids in the access log.
         found = 0
         mrns = await in_thread(data.names.mrns_to_forget, tombstone.did, tombstone.numbers)
         if tombstone.subject == "names":
@@ -362,6 +366,7 @@ class PatientErasureService(Worker[str]):
         effects = TombstoneEffects(data.data_keys, data.mrn_index)
         blocked = await in_thread(effects.apply, filter(None, decrypted.values()))
         # The import would skip a damaged objection, and take in an MRN under the wrong chart.
+        # The keys are those of ``Tombstone.history_key``.
         if any(key.startswith(("objection", "move")) for key in blocked):
             raise RowDamagedError("a damaged row blocks an objection or the move of an MRN")
         tombstones = await in_thread(eraser.unfinished, _erasures_among(decrypted))

@@ -2,6 +2,10 @@
 
 The answer grants nothing. The ledger permits by chart, so an operation covers the charts that it may, and reports the
 others as gaps.
+
+A link's ``grade`` is ``match``, ``possible``, ``distinct`` (two people) or ``ended``. Two charts are *merged* if both
+have an MRN here, and this hospital's EHR or desk has matched them. A chart *inherits* the links of those merged with
+it. An account has *activated* an unclaimed chart if its patient has added that chart to it by letter.
 """
 
 from collections.abc import Iterable, Iterator
@@ -176,6 +180,7 @@ def _restricting_charts(
     if same and was_registered_without_key(state, chart):
         candidates.update(same)
         candidates.update(named for named in named_beside(store, chart, same) if own.grade_of(named) != "distinct")
+        # A match that names itself says that its hospital is still asking others for her charts.
         waiting = (PEOPLE.get(state, match) for match in same if match in store.relations(match).named_matches)
         still_asking = frozenset(patient.member for patient in waiting if patient)
     # A restore can lose the match, while the copies of her consents stay on the ledger.

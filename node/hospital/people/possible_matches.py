@@ -1,6 +1,13 @@
 """Asks the other hospitals whether an unclaimed chart, which an emergency has found, may be one of their patients'.
 
 Only the name and the birth date that the clinician has typed travel. The search has sent them to these hospitals too.
+
+The patient may have a chart with a key elsewhere, whose exclusions must cover the unclaimed one too. So each chart that
+fits is stored among the unclaimed one's ``namesakes`` (``linked_charts``). That only restricts: nobody can read more
+because of it.
+
+The search stays in the chart's relations until each hospital has answered, and is repeated after a restart. If an MRN
+moves to another chart later, the hospitals that know the former chart as a possible match are told of the new one.
 """
 
 import logging
@@ -130,6 +137,7 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
 
     async def compare_before_release(self, _permit: AccessEntry, record: RecordEntry) -> None:
         """Keep an emergency's read of a labelled record from overtaking the answers of the hospitals that are up."""
+        # A record with ``tags`` has sensitivity labels.
         if record.tags and record.patient in self._just_found:
             with trio.move_on_after(FIRST_COMPARISON_S):
                 await self._compare(record.patient, set())
@@ -241,6 +249,7 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
         """Answer another hospital. Answer None if this node cannot tell now."""
         if not all(PEOPLE.get(self._context.state, each) for each in (request.practitioner, request.file)):
             await self._context.catch_up(request.height)
+        # The clinician need not be the peer's: a third hospital's search may have found the peer's chart.
         is_fit = is_clinician(PEOPLE.get(self._context.state, request.practitioner))
         return await self._answer(peer, request) if is_fit and peer in self._search.hospitals() else None
 

@@ -2,6 +2,15 @@
 
 Both are flags on the hospital's MRNs, because such a patient may have neither a chart nor a name here.
 ``node.hospital.people.patient_erasure`` has the other members keep the flags, so that they outlast the disk.
+
+A flag has a *reason*, which is stored text. It says what has set the flag, such as a label or a field of HL7 v2. An
+opt-out's reason begins with ``OPT_OUT``. A merge copies a flag to the survivor as ``REASON from MRN``, so that undoing
+the merge can end exactly these copies.
+
+The *policy* says what a protection does. With ``closed``, the patient gets no unclaimed chart, and an emergency reads
+only if she has a key. With ``emergency``, consents and emergencies permit reads, but no treatment does. With ``open``,
+only an opt-out counts, and as under ``emergency``. ``policy_for`` also returns ``open`` for a patient who is not
+protected.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
@@ -33,8 +42,10 @@ FORGOTTEN = "patient.forgotten"
 LABELS = frozenset({"R", "V", "VIP", "CEL", "EMP"})
 """HL7's security labels of a Patient: restricted, very restricted, VIP, celebrity and employee."""
 _ORDINARY_LABELS = frozenset({"N", "M", "L", "U"})
+# Reasons: a label on the EHR's Patient, and one on a Patient from the gateway or an import.
 _LABELLED = "label"
 _DELIVERED = "delivery"
+# These two are only marks, and protect nobody. The second lets an objection follow its MRN to a chart with a key.
 _FORGOTTEN = "forgotten"
 _MOVED_OBJECTION = "moved objection"
 _NO_PROTECTIONS = {_FORGOTTEN, _MOVED_OBJECTION}
@@ -218,6 +229,7 @@ class PatientProtections:
             if mark.is_set and mark.reason.startswith(OPT_OUT):
                 mark_store(self._data_keys, OPT_OUT_MARK)
             before = self._read(mark.mrn)
+            # Sorted by MRN, reason and time, so the newest flag of each reason stays.
             newest = {(each.mrn, each.reason): each for each in sorted([*before, mark])}
             if (after := [*newest.values()]) != before:
                 self._rows.put(normalise_mrn(mark.mrn), after)

@@ -3,6 +3,13 @@
 The ledger gives a reader grounds: a consent, a treatment, an emergency. The patient's blocks take some of them away, in
 any of her charts. A protection, an opt-out and a freeze take more. Names, details, contacts, addresses, links, lists
 and gaps all follow from what is left. Nothing here reads the disk: ``ReleasePolicyFactory`` loads the restrictions.
+
+A *block* is an exclusion that forbids this reader everything. It counts in the chart itself, in those that the patient
+has *linked* with it, and in those that are only *possibly* hers (``person``). ``_after_blocks`` has the grounds that
+the blocks leave, and ``_after_all_restrictions`` those that a protection, an opt-out and freezes leave too.
+
+The causes of an unlisted chart are ``excluded`` for a block in her own or a linked chart, ``in_doubt`` for a block that
+is only in a possible one, and ``not_released`` for a protection or an opt-out.
 """
 
 from collections.abc import Callable, Sequence
@@ -96,6 +103,7 @@ class ReaderRights:
     @cached_property
     def _after_all_restrictions(self) -> set[_Access]:
         restrictions = self._restrictions
+        # Her opt-out closes an unclaimed chart completely. Once she has a key, her later consents count.
         if restrictions.objected_ms is not None and self._is_unclaimed:
             return set()
         if restrictions.is_frozen and not (restrictions.opens_in_emergency and self.on_ledger.is_emergency):

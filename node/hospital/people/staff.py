@@ -41,7 +41,6 @@ LIST_BYTES_MAX = 4 << 20
 RETRY_S = 60.0
 STUDY_TEXTS = ("title", "summary", "contact")
 
-# Attack: a name with control characters changes what a terminal shows.
 
 log = logging.getLogger("caretrace.custody")
 
@@ -54,6 +53,7 @@ class StaffList(Value, frozen=True):
     time_ms: Uint
     hospital: OneLine
     contact: OneLine
+    # By a practitioner's DID. The texts about studies are here too, under hashes (``_study_key``).
     names: tuple[tuple[Bytes32, OneLine], ...]
 
 

@@ -8,6 +8,8 @@ from typing import Literal
 from caretrace.protocol.people import FORMER_DIDS_MAX
 from node.formats.fhir.patient_matching import name_tokens
 
+# Why two DIDs may be one person: the operator has mapped one account to the other (``login_accounts``), their logins
+# have the same ``fhirUser``, or they have the same name.
 Reason = Literal["mapped", "fhir-user", "name"]
 
 

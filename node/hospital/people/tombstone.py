@@ -1,4 +1,14 @@
-"""The content of a tombstone, and its encryption (docs/spec/forgetting.md)."""
+"""The content of a tombstone, and its encryption (docs/spec/forgetting.md).
+
+A *tombstone* is a note that the other members keep for this one, so that restoring an old backup undoes neither an
+erasure nor a restriction. They cannot read it. Its ``subject`` says what it records:
+
+* ``names``, ``log``: an erasure by ``patient forget``.
+* ``objection``, ``withdrawal``: a patient's opt-out of an unclaimed chart, and its end.
+* ``protection``, ``release``: a protection by the EHR, and its end.
+* ``namesake``: the chart ``did`` is under another chart's exclusions.
+* ``move``: the chart ``did`` has got an MRN. If ``origin`` is that chart too, it is a registration.
+"""
 
 import hmac
 from collections.abc import Sequence
@@ -14,6 +24,7 @@ from caretrace.keys.did import encode_did
 from node.formats.fhir.mrn import normalise_mrn
 from node.hospital.vault.data_keys import DataKeyStore
 
+# The content is padded to a multiple of this, so that its length tells the other members little.
 _PADDED_BYTES = 256
 _PURPOSE = b"CARETRACE/tombstone/1"
 

@@ -1,6 +1,10 @@
 """Gives a member's tombstones to the other members, and gets them back after a restoration or a merger.
 
 The others cannot read them. They learn how many there are, and when each one came (docs/spec/forgetting.md).
+
+A tombstone is an encrypted note of an erasure or a restriction (``tombstone``). Its id is its hash, and the ids are
+sorted into *buckets* with a digest each. Two members compare these digests, and exchange only the buckets that differ.
+A restored node shows no names until ``has_asked_all``.
 """
 
 import logging
@@ -34,6 +38,7 @@ from node.ledger.contracts.entries import MEMBER_NAMES, is_member_or_successor
 from node.ledger.network.peers import NO_SUCH_SERVICE
 
 TOMBSTONE_BYTES_MAX = 1 << 15
+# A fetch counts each tombstone as at least this large, so that tiny ones reach its limit too.
 _TOMBSTONE_BYTES_MIN = 512
 MEMBER_BYTES_MAX = 320 << 20
 """How much a node keeps for another member: about 560,000 tombstones."""

@@ -100,6 +100,7 @@ CHECK_LASTS_MS = 3_600_000
 EMERGENCY_WAIT_S = 2.5
 """The hospital that searches waits 3 s for the answer."""
 _TOMBSTONES_WAIT_S = 15.0
+# A registration's expiry is rounded to this period. See ``_commit``.
 _PERIOD_S = 300
 _SEEDS = b"CARETRACE/registration/1"
 
