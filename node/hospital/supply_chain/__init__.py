@@ -1,5 +1,9 @@
 """The supply chain: what a member knows about products, its goods and its partners beyond the ledger.
 
+A maker *commissions* packs by putting them on the ledger, as a *series* of one lot. A *unit* is a pack as the ledger
+names it: its series and its number in it. A *holding* is loose stock, a container or a shipment
+(``contracts.product``). A recall's ``level`` is its class, from 1 (the most serious) to 3.
+
 | file | job |
 |---|---|
 | ``wiring`` | creates and connects all components; start here |

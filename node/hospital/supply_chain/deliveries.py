@@ -34,8 +34,10 @@ from node.hospital.supply_chain.stock_store.outbox import OutboxMessage
 from node.hospital.supply_chain.stock_store.store import StockStore
 from node.ledger.contracts.entries import is_member_or_successor, latest_successor_or_self
 
+# How long a receiver waits for its own ledger to have a shipment that the sender announces.
 LEDGER_LAG_S = 10.0
 REPORT_SERIES_MAX = 4096
+# The response to an accepted message. An empty response is a refusal, and the sender repeats until the message expires.
 DONE = b"ok"
 
 log = logging.getLogger("caretrace.trade")
@@ -121,6 +123,7 @@ class PartnerMessageWorker(Worker[bytes]):
             self._stock_store.holdings.record_holding(holding, series, lineage, labels.get(holding))
         # Record the terms last: from then on the shipment can be received, and receiving needs the holdings.
         state = self._context.state
+        # Shipments to this member come with their own message, which has the price. Stored terms are never replaced.
         earlier = [
             each
             for each in delivery.lineage
@@ -162,6 +165,7 @@ class PartnerMessageWorker(Worker[bytes]):
             answer = await self._send(DELIVERY_SERVICE, each.member, each.payload)
         else:
             return is_late  # The transaction that ships the goods may still be committed until then.
+        # A message never expires while its receiver cannot be reached (``answer`` is None).
         return answer == DONE or (answer is not None and is_late)
 
     async def _send(self, service: PeerRpcMethod[Any, bytes], member: str, payload: bytes) -> bytes | None:

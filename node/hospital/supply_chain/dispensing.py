@@ -1,4 +1,13 @@
-"""Operations on single packs: dispensing, returns, quarantine and recall."""
+"""Operations on single packs: dispensing, returns, quarantine and recall.
+
+``DispensingService`` submits the transactions. The ledger learns only a salted commitment to the patient or ward, and
+``recipients`` stores who that is. A ``note`` stores an operation's result before its transaction is sent, so that a
+crash cannot lose it. A pack's *holding* is its stock, container or shipment on the ledger, and the holding's key signs.
+
+``PharmacistActionRecorder`` serves the pharmacy counter, and stores each action there as a *handover*. A pack can be
+dispensed while the node is offline. Its handover is then *unreported*, and the ledger still has the pack in stock.
+The worker reports it later. If the ledger refuses, the handover stays unreported with the code of the refusal.
+"""
 
 import logging
 from collections import defaultdict
@@ -65,6 +74,7 @@ log = logging.getLogger("caretrace.trade")
 # --- Operations on single packs ---------------------------------------------------------------------------------------
 
 
+# How many packs for a ward are submitted at the same time.
 TOGETHER_MAX = 32
 _REFUSALS = {
     "recalled": "product.recalled",
@@ -278,8 +288,7 @@ class DispensingService:
 
         Raises:
             SupplyChainError: no such pack was commissioned; or this member itself took it out of use or shipped it. A
-            scan
-                would then report a genuine pack as a copy.
+                scan would then report a genuine pack as a copy.
         """
         unit = self._stock.unit(pack)
         series = SERIES.get(self._ledger.state, unit.series)
@@ -513,6 +522,7 @@ class PharmacistActionRecorder(Worker[LedgerUnitId]):
     async def _report(self, handover: PharmacistDispensingAction, unit: LedgerUnitId) -> None:
         pack = Pack(handover.gtin, handover.serial)
         # If the ledger refuses the report, or has another recipient by now, a recall must still find this one.
+        # As a part, the entry does not compete with the one that has the ledger's dispensing.
         off_ledger = replace(self._stock_store.dispensings.entry_of(handover), is_part=True)
         try:
             # An earlier attempt may have been committed after its time limit.
@@ -525,6 +535,7 @@ class PharmacistActionRecorder(Worker[LedgerUnitId]):
             log.warning(
                 "%s of %s was dispensed offline, and could not be reported to the ledger: %s", pack, pack.gtin, error
             )
+            # Only a refusal because of the goods is final. After any other error, the report is tried again.
             if error.code.startswith("product.") and self._own_dispensing(unit) is None:
                 await in_thread(self._recipients.add, off_ledger)
                 self._stock_store.dispensings.close_handover(unit, None, error.code)

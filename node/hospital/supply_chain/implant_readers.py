@@ -44,6 +44,7 @@ def hides_devices(state: StateReader, chart: bytes, reader: bytes, time_s: int) 
     return any(
         evaluate_consents(exclusions, each).reason == "excluded" or decide_by_standing_denials(state, chart, each, None)
         for about_device in _requests_about_devices(state, chart, request)
+        # ``at_holder`` adds the request with the wider purposes, so that a denial of one of those counts too.
         for each in (about_device, *about_device.at_holder(None))
     )
 

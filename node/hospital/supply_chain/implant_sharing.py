@@ -5,6 +5,11 @@ device it gets only the lot.
 
 In the patient's audit trail, a request for their devices appears as an ordinary listing of their records. A separate
 kind of entry would tell all members that the patient has an implant.
+
+The receiver sends two requests. ``trade.implants`` returns the *openings*: each unit, with the salt of its commitment.
+``trade.implant_notes`` returns the *notes*, which have all that the ledger cannot show. Their field ``scanned`` also
+carries the corrections, as digests that older releases match with nothing (``OffLedgerImplantDetails``). The receiver
+cancels an entry that was a mistake, so that its notices are retracted, and deletes one whose device was removed.
 """
 
 import logging
@@ -156,11 +161,13 @@ class ImplantSharing:
             stored = store.implants(patient)
             earlier = [each for each in stored if notes and each.followed_from == hospital]
             told_ids = {each.id for each in told}
+            # What is in ``scanned`` without an opening is a correction.
             ended = {*(notes.scanned if notes else ())} - {each.commitment for each in opened}
             wrong = [
                 each for each in earlier if (each.commitment if each.series else _reference(patient, each)) in ended
             ]
             removals = ended | {_removal(patient, each) for each in told if not each.series}
+            # Entries that are told again are replaced, and those of removed devices are deleted.
             outdated = [
                 each
                 for each in earlier

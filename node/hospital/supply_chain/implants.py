@@ -115,6 +115,7 @@ class ImplantRegistry:
             return True
         if self.tracks_without_key and was_registered_without_key(state, chart):
             return True  # Claiming a chart must not hide its implants from recalls.
+        # ``narrowed``: a consent leaves this out. An unclaimed patient has no key yet.
         if decision.reason == "narrowed" or is_unclaimed_patient(state, patient):
             return False
         return not _has_revoked(state, patient, member_and_predecessors(self._context.member, state))

@@ -173,11 +173,13 @@ class InventoryQueries:
                 break
             if isinstance(event, ShipmentSplit):
                 parts_taken.add(event.accepted)
+        # Some part was accepted and the rest was not, or the other way round.
         if parts_taken - {is_taken}:
             return "partly-received"
         if is_taken:
             return "received"
         if entry.transfer:
+            # Nobody answered in time, so the goods are the sender's again.
             return "returned"
         return "cancelled" if parts_taken and not is_answered else "refused"
 

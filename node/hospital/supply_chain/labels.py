@@ -11,6 +11,7 @@ _HIBC_CHARACTERS = f"{string.digits}{string.ascii_uppercase}-. $/+%"
 # A mistyped GTIN must not pass for another issuer's number, so O, I and L do not count as letters.
 _OTHER_DEVICE_ID = re.compile(r"(?![0-9OIL]+\Z)[A-Z][0-9A-Z]{5,22}")
 _LEADING_GTIN = re.compile(r"(?:\]\w\d)?(?:01|\(01\))([0-9]{14})")
+# GS1's application identifiers of dates: production, packaging, best before, expiry. 01 is the GTIN, 21 the serial.
 _DATE_IDENTIFIERS = ("11", "13", "15", "17")
 
 
@@ -45,6 +46,7 @@ def product_number(text: str) -> str:
     text = text.lstrip()
     if not text.startswith(("+", "*+")):
         text = _gtin_in_barcode(text) or re.sub(r"[\s-]", "", text).removeprefix("(01)")
+    # ISBT 128 device identifiers begin with "=/". HIBC codes begin with "+", and are printed between asterisks.
     code = text.strip("*").upper().removeprefix("=/")
     if code.startswith("+"):
         # Labels print a blank check character as an underscore.

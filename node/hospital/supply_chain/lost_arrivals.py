@@ -1,6 +1,12 @@
 """Recovers what this member has received and dispensed since the backup from which it was restored.
 
 The stock store says up to which block it has been compared with the ledger. A restore sets that back with the rest.
+
+The worker reads all later blocks. It derives the keys of shipments to this member again (``stock_store.keys``), records
+their holdings, and asks the senders to repeat their messages, because only these have the terms and labels. The mark
+stays before the oldest shipment without terms, or before missing blocks, so a restart goes on from there.
+
+The recipient of a dispensing cannot be recovered, because the ledger has only a commitment to it.
 """
 
 import logging
@@ -72,7 +78,9 @@ class LostArrivalWorker(SingleJobWorker):
         # An older release has stored only when it last handled recalls.
         self._from_ms = stock_store.shipments.compared_ms or stock_store.recalls.answered_ms or 0
         self._next_height: int | None = None
+        # Whether the first blocks to compare may be older than all that this node has.
         self._has_gap = False
+        # The block time of each shipment to this member whose terms may be missing.
         self._shipped_ms = dict[bytes, int]()
         self._asked = set[str]()
 

@@ -28,6 +28,7 @@ class LostStockRecovery:
         self._member = member
         self._stock_store = stock_store
         self._serials = serials
+        # Series that need no further check: another member's, or known to the stock store.
         self._settled: set[bytes] = set()
         self._unchecked: set[bytes] = set()
         self._listed_height = 0
@@ -52,6 +53,8 @@ class LostStockRecovery:
             held = HOLDINGS.get(state, holding)
             advice = _ADVICE
             if held and self._stock_store.keys.regain_key(series, held.holder):
+                # If the commission is still the holding's last transaction, no pack has left it. ``accepted`` has the
+                # losses that the operator has given up.
                 if held.transaction == entry.transaction or line in accepted:
                     self._stock_store.holdings.record_holding(holding, [series])
                     continue

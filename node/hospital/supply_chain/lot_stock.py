@@ -33,8 +33,10 @@ from node.ledger.views.index import LedgerIndex
 CHOSEN_MS = 10 * 60_000
 """How long a chosen unit's transaction may be pending. Other transactions prefer other units meanwhile."""
 
+# In the order of preference: ``place`` returns the first that has packs.
 _PLACES: Final = ("here", "packed", "arriving")
 
+# Whether packs in quarantine are chosen never, last or first. Here, "usable" means only "not in quarantine".
 Preference = Literal["usable only", "usable first", "quarantined first"]
 
 

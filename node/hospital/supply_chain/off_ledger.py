@@ -3,6 +3,9 @@
 These got unverified packs, a ward's goods, or an item that the ledger would refuse, or they replace a wrong patient.
 Nothing shows that an unverified pack is genuine. The node checks only its printed expiry, the recalls, and whether its
 serial number was dispensed here before. All methods block on the disk.
+
+A pack is *unverified* if the ledger cannot know it, usually because no member makes its product. An *obstacle* is the
+code of the verdict that forbids giving an item out. The codes are the keys of ``_REFUSALS``.
 """
 
 from collections.abc import Sequence
@@ -71,6 +74,7 @@ class OffLedgerRecorder:
         if involvement == "recalled":
             return "recalled"
         if given:
+            # ``given-here`` can still be undone. After any other dispensing, this pack may be a copy.
             return "given-here" if self.may_undo(label, given) else "dispensed"
         if expiry_s is not None and expiry_s < self._context.now_s():
             return "expired"

@@ -272,8 +272,7 @@ class ShippingService:
 
         Raises:
             SupplyChainError: this member does not hold some of the goods, they may not go to this receiver, or its node
-            does
-                not answer.
+                does not answer.
         """
         selection = await self._select(packs, containers)
         key = await self.key_from(to)
@@ -462,8 +461,7 @@ class PartialShipmentService:
 
         Raises:
             SupplyChainError: the goods are not in the shipment, it is not in transit to this member, or the sender's
-            node
-                does not answer.
+                node does not answer.
         """
         entry = self._entry(shipment)
         goods, rest = _divided(shipment, entry, things)
@@ -506,6 +504,7 @@ class PartialShipmentService:
         assert entry.holder is not None, "is_own is False for None"
         goods, rest = _divided(shipment, entry, things)
         if not goods.parts and not goods.holdings:
+            # Nothing is named, so the whole shipment is cancelled.
             goods, rest = rest, goods
         if version_in_force(self._context.state) > 0:
             return [await self._split(shipment, goods, entry.holder)]
@@ -666,8 +665,7 @@ class RepackingService:
 
         Raises:
             SupplyChainError: the goods are not in the container, this member does not hold it, or the ledger refuses to
-            open
-                it.
+                open it.
         """
         return await self._refill(await trio.to_thread.run_sync(self._without, packs, containers, sscc), sscc)
 

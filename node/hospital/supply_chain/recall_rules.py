@@ -54,7 +54,8 @@ def _named_on_ledger(recall: LotRecall, item: GivenItem, look_up_units: UnitLook
     if not recall.has_recalled_packs:
         return ""
     if item.is_unconfirmed or not item.serial:
-        # Without serial numbers, a medicine's recall concerns its whole lot.
+        # Without serial numbers, a medicine's recall concerns its whole lot. An ``is_unconfirmed`` serial number may
+        # have been chosen by the node instead of scanned, so it proves nothing.
         return "recalled" if item.series and not item.is_implant else "possibly"
     are_recalled = look_up_units(item)
     if any(are_recalled):

@@ -26,6 +26,7 @@ from node.ledger.views.rendering import format_time_ms, format_time_s
 
 log = logging.getLogger("caretrace.trade")
 
+# The longest time for which a finished recall is shown from memory.
 FINISHED_KEPT_MS = 3_600_000
 PatientAndLot = tuple[bytes, str]
 """A patient, and a normalised lot."""
@@ -161,6 +162,7 @@ class RecallTaskList:
         if len(recall.local) == 1 and not (recall.ledger_level or recall.has_recalled_packs):
             notice.entered_as = recall.local[0].id
         notice.tasks = self._tasks(notice, recall, items)
+        # A patient is misdirected if all her entries of this lot are cancelled. Her notice must be retracted.
         wrong = self._charts(each for each in items if each.is_cancelled)
         if wrong:
             wrong -= self._charts(each for each in items if not each.is_cancelled)
@@ -186,10 +188,12 @@ class RecallTaskList:
         revision = sum(each.time_ms for each in recall.local)
 
         def task(kind: str, who: str | None, packs: int = 0) -> RecallTask:
+            # The digest of this is stored. A change of its fields opens all finished tasks again.
             about = (notice.gtin, notice.lot, notice.level, extent + revision, kind, who, packs)
             return replace(self._task(about, kind, who), packs=dispensed.get(who or "", UNSET))
 
         return [
+            # Take the packs off the shelf, call each patient and ward, and look for those who cannot be named.
             *([task("shelf", None, notice.recalled_packs)] if notice.recalled_packs else []),
             *(task("patient", did) for did in (*notice.patients, *(notice.returned or ()))),
             *(task("ward", name) for name in notice.wards),

@@ -30,10 +30,12 @@ log = logging.getLogger("caretrace.trade")
 ITEMS_CACHED_MAX = 100_000
 WARD_LISTS_CACHED_MAX = 10_000
 ID_BYTES = 16
+# The key of the group (16 bytes), then the position (4 bytes).
 _ROW_KEY_BYTES = 20
 _NO_PATIENT = bytes(32)
 """Indexes the implants whose patient is not known yet, or may not be named."""
 
+# ``wrong-patient``: another patient has the device. ``not-used``: it was never implanted. ``removed``: explanted.
 CorrectionKind = Literal["wrong-patient", "not-used", "removed"]
 
 
@@ -159,6 +161,7 @@ class RecipientStore:
         """Change entries in one transaction. Return the new ones with their positions."""
         with self.changing, self._items.transaction():
             if add or update:
+                # From now on, releases that would tell the wrong patients refuse the store (``vault.release_guard``).
                 mark_store(self._data_keys, RECIPIENT_MARK)
             for item in (*add, *update, *remove):
                 self._cached.pop(_group_of(item).key)

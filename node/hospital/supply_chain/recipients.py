@@ -1,4 +1,26 @@
-"""The one record of who got an item. It is local, and correctable. All methods block on the disk."""
+"""The one record of who got an item. It is local, and correctable. All methods block on the disk.
+
+An *item* is a pack or a device. An *entry* (``GivenItem``, whose fields ``recipient_store`` defines) says which patient
+or ward got it. Recalls find their patients here, because the ledger has at most a *commitment* for a dispensing: a
+salted hash of the recipient. A *unit* is a pack on the ledger, named by its *series* (one commission) and a number.
+
+An entry is *current* until it ends. It ends as *returned* if the item came back or was explanted, and as *cancelled* if
+it was a mistake or another entry replaces it. Ended entries stay, so that a wrong recall notice can be retracted.
+
+An entry and its end are stored before their transaction is sent, and the ledger may refuse that. So a *stored* entry
+counts only as ``resolved`` returns it:
+
+| the entry's commitment | resolved |
+|---|---|
+| it has none | as stored |
+| is the unit's dispensing on the ledger | current even if stored as ended, unless its correction ``keeps_dispensing`` |
+| is not, and the entry has ended | as stored: the ledger has taken the pack back |
+| is not, and the entry has not ended | left out: the dispensing is pending, or was refused |
+
+An entry about a unit is also left out if the ledger no longer has its series.
+
+As an argument, ``patient`` is a DID. An empty one means no known patient, and None means all patients.
+"""
 
 import logging
 import sqlite3
@@ -155,6 +177,7 @@ class RecipientRegister:
 
     def _unserialised(self, items: Iterable[GivenItem]) -> Iterator[GivenItem]:
         for item in self.resolved(items):
+            # An empty id marks a row that cannot be read (``recipient_store.DAMAGED``).
             if item.id and not item.serial:
                 yield from self._own_packs(current([item]))
 
@@ -190,6 +213,7 @@ class RecipientRegister:
         hospital = item.followed_from
         return not hospital or is_member_or_successor(self._context.member, hospital, self._context.state)
 
+    # Leaves out other hospitals' implants, and those who got only a part of a pack.
     def _own_packs(self, items: Iterable[GivenItem]) -> list[GivenItem]:
         return [each for each in items if self.is_own(each) and not each.is_part]
 
@@ -224,12 +248,15 @@ class RecipientRegister:
             from_ward="" if recipient.ward else item.ward or item.from_ward,
             # A correction changes who got the item, not when.
             time_ms=now_ms if item.ward else item.time_ms,
+            # The commitment names the first recipient, so its salt proves nothing about another patient.
             salt=item.salt if item.patient == recipient.patient else b"",
             replaces=b"",
             replaced_ms=0,
         )
+        # With its commitment, the old entry would be resolved as current again.
         ended = replace(item, commitment=b"", is_cancelled=True)
         if item.is_implant:
+            # An implant that goes back to a ward was never implanted.
             kind: CorrectionKind = "not-used" if recipient.ward else "wrong-patient"
             ended = replace(ended, correction=ImplantCorrection(kind=kind, by=recipient.pharmacist, time_ms=now_ms))
             successor = replace(successor, replaces=item.id, replaced_ms=now_ms)

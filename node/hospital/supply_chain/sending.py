@@ -100,6 +100,7 @@ class TransactionSubmitter:
         Raises:
             SupplyChainError: this node rejects it.
         """
+        # A lasting transaction, such as a recall, must not expire. The outbox signs it again until it is committed.
         if is_lasting(arguments):
             assert note is None, "the id of a call changes when it is signed again"
             signed = await self._outbox.submit(arguments, self._context.custodian.service_seed)
@@ -141,6 +142,7 @@ class TransactionSubmitter:
     def _payers(self) -> list[str]:
         own = self._context.member
         others = [name for name in MEMBER_NAMES.get(self._context.state) if name != own]
+        # If no other member signs, this one pays itself, so that the operation does not depend on them.
         return [*SystemRandom().sample(others, min(PAYERS_ASKED_MAX, len(others))), own]
 
     def _unpaid(self, method: str, arguments: Value, keys: Sequence[bytes], payer: str) -> PayerSignatureRequest:

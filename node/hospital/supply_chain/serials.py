@@ -129,6 +129,7 @@ class SerialListStore:
     def keep(self, series: bytes, gtin: str, serials: Sequence[str]) -> list[DuplicateSerial]:
         """Store a list whose root was checked. Return its serial numbers that other units have too."""
         hashes = list_tree.levels([list_tree.leaf_hash(serial.encode()) for serial in serials])
+        # The level of the Merkle tree that has one hash for each piece. ``NEIGHBOURS`` must be a power of two.
         kept = hashes[min(NEIGHBOURS.bit_length() - 1, len(hashes) - 1)]
         numbers = {serial: number for number, serial in reversed(list(enumerate(serials)))}
         # Sort the rows, because random serial numbers would otherwise be written all over the file.

@@ -1,4 +1,9 @@
-"""Finds the packs and containers that a member holds. The stock store says where to look, the ledger what is true."""
+"""Finds the packs and containers that a member holds. The stock store says where to look, the ledger what is true.
+
+The ledger names a pack as a *unit*: its *series* (one commission) and its number in it. *Runs* are ranges of such
+numbers. Units lie in *holdings*: loose stock, containers and shipments, which may be inside each other. An anonymous
+key holds the outermost one (``contracts.product``). A container's *label* is its SSCC, which the ledger does not have.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -45,6 +50,7 @@ class SupplyChainError(Exception):
         self.hint = hint
 
 
+# A transaction has at most four signers, and one of them is its payer (``sending``).
 KEYS_MAX = 3
 ARRIVING = "is on its way to this member, who has to receive it first"
 

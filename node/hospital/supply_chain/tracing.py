@@ -49,6 +49,7 @@ from node.ledger.views.rendering import format_id, format_time_ms
 from storage.ledger import Ledger
 
 TRACED_EVENTS_MAX = 10_000
+# A place after all others.
 _END = (1 << 62, 0)
 _Position = tuple[int, int]
 _ShipmentAnswer = ShipmentAnswered | ShipmentSplit
@@ -141,6 +142,7 @@ class PackTracer:
             end = made.place
             if isinstance(made.event, UnitsCommissioned):
                 return
+            # An undone decommissioning names its holding. After a return or an undone dispensing, the dispensing does.
             if isinstance(made.event, UnitsRestored) and made.event.sources:
                 (holding,) = made.event.sources
             elif isinstance(made.event, UnitTakenBack | UnitsRestored):

@@ -69,6 +69,8 @@ Reading = Literal["exact", "guessed", "unclear", "other", "none"]
 ``exact``: at most invisible separators were missing. ``guessed``: letters or signs were changed, such as by Caps Lock.
 ``unclear``: several packs are possible. ``other``: a valid barcode that names no pack. ``none``: no barcode.
 """
+# ``in-use``: none of the others. ``copied``: its scans contradict each other, so it may exist twice.
+# ``illegitimate``: its maker or a regulator has found that it is not genuine. ``ended``: it is decommissioned.
 Standing = Literal["in-use", "copied", "recalled", "illegitimate", "ended", "quarantined", "dispensed"]
 Place = Literal["here", "packed", "arriving", "sent", "elsewhere"]
 """Where the ledger has the pack, seen from this member. ``packed``: here, in a closed container."""
@@ -87,6 +89,7 @@ class PackVerificationFacts:
     is_connected: bool = False
     is_covered: bool = True
     """Whether a member makes the product."""
+    # Whether the ledger has the pack, and whether the scanned lot and expiry match it or were not given.
     is_known: bool = False
     is_lot: bool = True
     is_expiry: bool = True
@@ -182,6 +185,7 @@ def may_dispense_offline(facts: PackVerificationFacts) -> bool:
 
 LEARN_TIMEOUT_S = 5.0
 _LISTS_MISSING = "this node has not fetched all serial number lists of this product yet"
+# By the verdict of ``show_unit_verdict``. It is asked for the time 0, so it never says ``expired``.
 _STANDINGS: dict[str, Standing] = {
     "genuine": "in-use",
     "duplicate-scan": "copied",

@@ -218,13 +218,17 @@ class DocumentCapture:
         self._tools = components
         self._job = job
         self._results: list[Json] = [{} for _ in document.events]
+        # Captured events that are not stored yet, with their hashes and containers. A group that names one of these
+        # must see it in the store, so the batch is written first.
         self._unwritten: list[tuple[int, NewEvent]] = []
         self._unwritten_names: set[str] = set()
         self._known: Mapping[Key, CapturedEvent] = {}
         self._contents: ContainerContents = {}
+        # The hashes of the events that this document declares wrong.
         self._wrong: set[str] = set()
         self._transformations = TransformationTracker(components.acts.first_expiry_s, components.store)
         self._later = ShippingEventIndex({})
+        # By place: the events that receive or cancel shipments, and the transactions that they have shared.
         self._answering: dict[int, AnyEvent] = {}
         self._answered: dict[int, list[Submission]] = {}
 
@@ -363,6 +367,7 @@ class DocumentCapture:
 
     async def _take(self, each: ValidEvent) -> None:
         is_wrong = each.event.error_declaration is not None
+        # The store's key is the hash, and whether the row is the declaration that this event was wrong.
         before = self._known.get((each.id, is_wrong))
         if before is not None and (is_wrong or before.transactions or not before.observed):
             self._results[each.place] = _result(each, "known", before.transactions, before)

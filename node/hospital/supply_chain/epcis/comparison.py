@@ -174,6 +174,7 @@ class TrackedGoodsFilter:
             return EventWithTrackedGoods(None, ("goods",) if missing_count > new_labels else ())
         part: AnyEvent = msgspec.structs.replace(event, **changes) if changes else event
         observed: tuple[ObservationReason, ...] = ("goods",) if missing_count > new_labels or not named_count else ()
+        # The ledger packs only into containers with an SSCC. For any other parent, the contents are only checked.
         if isinstance(part, AggregationEvent) and part.action != "OBSERVE" and not _is_sscc(part.parent_id):
             return EventWithTrackedGoods(msgspec.structs.replace(part, action="OBSERVE"), (*observed, "container"))
         if self._goes_to_others(part):
@@ -499,6 +500,7 @@ class EventActorResolver:
         way = self._way(packs, containers)
         if self._supply_chain.member in receivers or (way and self.is_elsewhere(event)):
             return True
+        # Cut as in a shipment's terms (``shipment_terms``), so that they compare equal.
         documents = {each.biz_transaction[:128] for each in event.biz_transaction_list}
         for shipment in way:
             terms = self._supply_chain.stock_store.shipments.terms_of(shipment)

@@ -95,7 +95,9 @@ log = logging.getLogger("caretrace.epcis")
 
 OWN_NAMESPACE = "urn:caretrace:"
 """The namespace of fields for which GS1 has no word: ``patient``, ``ward``, ``recallLevel``."""
+# How long the receiver has to accept a shipment that an event starts.
 ACCEPTANCE_S = 14 * 86_400
+# ``shipment_terms.ShipmentParties`` allows 16 documents of 128 characters each. The rest is cut off.
 DOCUMENTS_MAX = 16
 RECALLING_STEPS = (None, "holding")
 """The business steps of events that start a recall. During others, goods are only reported as recalled."""
@@ -236,6 +238,7 @@ class EventExecutor:
             more = await counted()
         except UnconfirmedEventError as error:
             raise UnconfirmedEventError(error.observed, [each.transaction for each in done or ()]) from None
+        # Without transactions, the event is known (None) if one of its two parts is.
         return [*(done or ()), *(more or ())] or (None if None in (done, more) else [])
 
     def _new_counts(self, quantities: Iterable[Quantity], packs: Iterable[Pack]) -> PackCounts:
@@ -502,6 +505,7 @@ class EventExecutor:
             raise UnconfirmedEventError(
                 error.observed, [each.transaction for each in await self._use_up(here)]
             ) from None
+        # ``made`` is None if the ledger has the outputs already. Then only the inputs that are still here are ended.
         return await self._use_up(here) or None if made is None else made + await self._use_up(found.packs, made)
 
     async def _use_up(self, packs: list[Pack], made: Sequence[Submission] = ()) -> list[Submission]:
@@ -591,6 +595,7 @@ class EventExecutor:
         levels: tuple[Level, ...] = (1, 2, 3)
         wanted = fields.get(OWN_NAMESPACE + "recallLevel")
         # In XML, the level is a text.
+        # Without a level, a new recall gets the most serious one.
         level = 1 if wanted is None else next((each for each in levels if wanted in (each, str(each))), None)
         if level is None:
             raise SupplyChainError("epcis.incomplete", "the level of a recall must be 1, 2 or 3", "recallLevel")
@@ -775,6 +780,7 @@ class ShipmentEventBatcher:
         await self._learn([found for place, found in goods.items() if business_step_of(events[place]) in RECEIVING])
         for place, found in goods.items():
             is_arriving = business_step_of(events[place]) in RECEIVING
+            # This member cancels only goods that it has shipped, and receives only goods that it has not.
             if not self._origin.is_here(*found) and self._origin.is_shipped(None, *found) != is_arriving:
                 for shipment in self._origin.shipments_of(*found):
                     parts[shipment, is_arriving][place] = found

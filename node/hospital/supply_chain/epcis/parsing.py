@@ -192,6 +192,7 @@ _US_HEALTHCARE_FIELDS = (
     ("http://epcis.gs1us.org/hc/ns/", "lotNumber", "itemExpirationDate"),
 )
 _SAP = NO_NAMESPACE + "SAPExtension"
+# Optel's namespace has no closing separator, so the field's name follows it directly.
 _OPTEL = "optelvision.extension.epcis" + "extension"
 _MONTH = re.compile(r"(\d{4}-\d{2})(?:-00)?", re.ASCII)
 _ZONED_DAY = re.compile(r"(\d{4}-\d{2}-\d{2})(?:Z|[+\-]\d{2}:\d{2})", re.ASCII)

@@ -204,12 +204,14 @@ class QuantityEventExecutor:
             return not documents.isdisjoint(terms.parties.documents) if fits and HOLDINGS.get(state, shipment) else None
 
         in_transit = dict(self._supply_chain.arrivals.shipments_in_transit(leaving=not is_arriving))
+        # A finished shipment counts too. So an event about it cannot take the packs of another shipment.
         is_named = bool(documents and in_transit) and (
             any(map(is_cited, in_transit)) or any(map(is_cited, stock_store.shipments.mentioning(documents)))
         )
         shares = dict[bytes, PackCounts]()
         missing = counts.copy()
         for shipment, entry in in_transit.items():
+            # None equals neither True nor False, so a shipment between other parties never gets a share.
             if is_cited(shipment) == is_named and (share := missing & self._directly_in(entry)):
                 shares[shipment] = share
                 missing = missing - share

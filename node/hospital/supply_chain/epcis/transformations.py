@@ -173,6 +173,7 @@ def order_inputs_first(events: Sequence[Json]) -> list[int]:
         if part.name is not None and part.makes:
             made.setdefault(part.name, place)
         first = None if part.name is None or part.makes else made.get(part.name)
+        # An event with only inputs moves to just before the first event that has its transformation's outputs.
         order.append((place if first is None else first, first is None, place))
     return [place for *_, place in sorted(order)]
 

@@ -1,4 +1,24 @@
-"""The schema of ``book.db``, and the connection that its stores share."""
+"""The schema of ``book.db``, and the connection that its stores share.
+
+A *holding* is loose stock, a container or a shipment on the ledger. A *series* is the packs of one commission.
+
+| table | a row is |
+|---|---|
+| ``keys`` | a key that holds goods, with its wrapped seed |
+| ``holdings``, ``places`` | a holding with its label; a series that was directly in a holding |
+| ``lineage`` | a shipment that brought a holding's goods. Under the empty id: a holding that may still be here |
+| ``shipments``, ``arrivals`` | a shipment's terms; when it arrived. Under the empty id: ``compared_ms`` |
+| ``handovers`` | a pharmacist's action at the counter |
+| ``endings`` | a range of units that this member has decommissioned |
+| ``wards``, ``products`` | the name of a ward or a product |
+| ``reports``, ``own_reports`` | a member's newest report to this one about a recalled lot; this member's own |
+| ``answered``, ``missed`` | the block time up to which recalls are handled; an earlier period in which they are not |
+| ``recall_tasks`` | a task of a recall that is done |
+| ``outbox`` | a message for another member |
+
+``patients``, ``implants``, ``parts``, ``scanned`` and ``lot_implants`` have the recipients that older releases stored.
+``old_recipients`` empties them. To *adopt* is to add the rows of a member that has merged into this one.
+"""
 
 import sqlite3
 from collections import Counter
@@ -45,6 +65,7 @@ _LOT_IMPLANTS = """CREATE TABLE lot_implants (patient BLOB, gtin TEXT, lot TEXT,
     PRIMARY KEY (patient, gtin, lot, hospital, time_ms)) WITHOUT ROWID"""
 _PRODUCTS = "CREATE TABLE products (gtin TEXT PRIMARY KEY, name TEXT NOT NULL, strength TEXT) WITHOUT ROWID"
 _RECALL_TASKS = "CREATE TABLE recall_tasks (task BLOB PRIMARY KEY, pharmacist BLOB, time_s INTEGER) WITHOUT ROWID"
+# Each is one migration, so only append.
 _LATER_TABLES = (_MISSED, _SCANNED, _LOT_IMPLANTS, _PRODUCTS, _RECALL_TASKS)
 _SCHEMA = FileSchema(_TABLES, [methodcaller("execute", table) for table in _LATER_TABLES])
 # Jumps through an index from one series to the next, past the rows of all dispensed packs.

@@ -1,4 +1,9 @@
-"""The keys that hold this member's goods, wrapped for its encryption key."""
+"""The keys that hold this member's goods, wrapped for its encryption key.
+
+Each key is derived from the member's encryption secret, so that a node that is restored from an older backup can make
+it again. A change of the derivations or of ``KEYS_PER_MINUTE`` would lose the keys that were made before it. New keys
+use the first secret, and a search tries all.
+"""
 
 import hmac
 from collections.abc import Iterable, Sequence

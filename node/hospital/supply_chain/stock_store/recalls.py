@@ -87,6 +87,7 @@ class RecallStore:
         """Store the time from ``answered_ms`` to the newest block as a missed period. Return all missed periods."""
         with self._file.transaction() as connection:
             connection.execute("INSERT INTO missed SELECT time_ms, NULL, 0 FROM answered WHERE time_ms < ?", (head_ms,))
+            # This also ends the periods that a predecessor has left open (``StockFile.adopt``).
             connection.execute("UPDATE missed SET until_ms = ? WHERE until_ms IS NULL", (head_ms,))
             self._move_answered(connection, head_ms)
             return [UnhandledRecallPeriod(*row) for row in connection.execute("SELECT * FROM missed ORDER BY until_ms")]
