@@ -95,6 +95,7 @@ RECORD_BYTES_MAX = 1 << 20
 AGE_MAX = 89
 SHIFT_DAYS_MAX = 365
 _AGE_LIMITS = {unit: AGE_MAX * count for unit, count in PER_YEAR.items()}
+# A larger number without a unit may be an identifier instead of a measurement.
 _UNITLESS_MAX = 1000
 _CODE_LENGTH_MAX = 64
 _NAME_BYTES_MAX = 200
@@ -102,6 +103,7 @@ _DIGITS = Context(prec=4)
 _NUMBER = re.compile(r"-?\d{1,18}(\.\d{1,24})?([eE][+-]?\d{1,2})?", re.ASCII)
 # A comma before three digits may separate thousands, so that is no number.
 _NUMBER_IN_WORDS = re.compile(r"\s*([<>]=?|[≤≥])?\s*(-?\d{1,9}(?:\.\d{1,9}|,\d\d?)?)(?:\s+(\S{1,24}))?\s*", re.ASCII)
+# LOINC and SNOMED CT codes of a person's age.
 _AGE_CODES = frozenset({"30525-0", "21612-7", "29553-5", "21611-9", "63932-8", "397669002", "424144002"})
 _AGE_WORD = re.compile(r"\b(?:age|alter|lebensalter)\b", re.IGNORECASE)
 

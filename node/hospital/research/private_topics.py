@@ -39,6 +39,7 @@ def _is_judged_code(coding: dict[str, Any]) -> bool:
     if not (system and code):
         return False
     prefix = SYSTEMS[system].prefix
+    # A system without a prefix has only statuses and the like. ICD-10 codes have given the record its labels already.
     if prefix in ("", "icd10:"):
         return True
     # Records of earlier releases have no labels from ATC or from these names, so any topic counts.

@@ -54,6 +54,7 @@ def without_repeats(facts: Sequence[StatedFact]) -> list[Resource]:
         groups[_identity(fact)].append(fact)
     kept = set[int]()
     for same in groups.values():
+        # Keep as many as one original has. The records that were not converted count as one original.
         count = max(Counter(each.original for each in same).values())
         kept.update(map(id, sorted(same, key=_preference, reverse=True)[:count]))
     reports = {_subject(each) for each in facts if each.extract["resourceType"] == "DiagnosticReport"}

@@ -16,6 +16,7 @@ _ATOM = re.compile(
     r"|[fpnumcdkM]?(g|[Ll]|m|s|mol|eq|osm|U|\[[iI]U\]|kat|Pa|Hz|V|Gy|Bq|cal|J)-?[123]?",
     re.ASCII,
 )
+# The only annotations that pass. Any other is removed, because it is free text.
 _NOTES = frozenset(
     {"{1.73_m2}", "{score}", "{#}", "{creat}", "{INR}", "{ratio}", "{titer}", "{copies}", "{cells}", "{tbl}"}
 )
