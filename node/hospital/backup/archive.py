@@ -83,6 +83,7 @@ def write_archive(
                 try:
                     if name == _CONFIG and (accepted := _replace_invalid_settings(home)):
                         add_tar_entry(archive, name, BytesIO(accepted))
+                    # A large or finished log is stored outside the archive, where sets share it (``shared_files``).
                     elif chunks := shared.back_up(path, name):
                         _add_parts(archive, chunks, name)
                     else:

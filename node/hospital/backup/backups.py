@@ -178,6 +178,7 @@ def create_backup(
             raise BackupError("backup.busy", f"there is already a backup from this second: {name}")
         gone: tuple[str, ...] = ()
         made = None
+        # Damaged files in the backups' folder. The new set copies their content again instead of sharing them.
         overwritten = find_damage_in_recent_files(backups)
         while made is None:
             try:
@@ -353,6 +354,7 @@ def _copy_vault(
             del blobs[name]
         progress(count, len(names))
     # Count only keys that are still there: the others were erased meanwhile.
+    # Small ciphertexts are rows of the store. Every other data key needs a file in the vault.
     records = len(keyed & _key_files(place))
     large = store.records - store.blobs if store else 0
     if store and records + large > len(names):

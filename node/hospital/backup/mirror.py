@@ -54,6 +54,7 @@ def upload_backups(backups: BackupFolder, bucket: "S3Bucket", progress: Progress
             detail = f"the bucket has backups that {backups.folder} lacks, such as {foreign[-1]}"
             advice = "stop any other node that uses it, and fetch them into that folder: caretrace backup download"
             raise BackupError("backup.other_folder", f"{detail}; {advice}")
+        # A file has changed unless the bucket has its length, and the journal (``note``) its present state.
         changed = {name for name, state in here.items() if (there.get(name), note.get(name)) != (state[0], state)}
         suspect = {name for name in changed if not is_file_intact(backups, name)}
         fetched = (suspect & there.keys()) | filter_needed_files(backups, there.keys() - here.keys())

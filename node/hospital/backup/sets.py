@@ -14,6 +14,8 @@
 | ``sets/<time>.seq<N>`` | empty; its sequence number, if that is not its time in seconds: the clock went back |
 | ``log/`` | encrypted chunks of the access log and other growing files, with checksums; sets share them |
 | ``ledger/`` | the archive of certified blocks (``node.hospital.backup.ledger``) |
+
+A *set* is one backup (``backups``), and its *description* is its manifest. ``store_copy`` explains segments and pieces.
 """
 
 import fcntl
@@ -47,6 +49,7 @@ LOG_PREFIX = "own_log."
 """A set has the access log's files in ``keys/``, with this prefix. Releases up to 0.4.0 refuse another folder."""
 OLD_KEY_FILE = "encryption.pub"
 """In an adopted set: the old member's public encryption key, by which the node checks whose set it is."""
+# By the store's ``required_schema_version``. A new version needs a schema here, and in ``BackupSetManifest``.
 SET_SCHEMA_BY_STORE_VERSION = {
     0: "caretrace.backup-set/2",
     1: "caretrace.backup-set/3",

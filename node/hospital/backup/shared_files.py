@@ -77,6 +77,7 @@ class IncrementalChunkWriter:
         self._salt = sha256(msgspec.json.encode([secret, self._encrypted_to])).digest() if secret else b""
         self._chains: list[list[str]] = []
         self._earlier: list[str] = []
+        # A set's name begins with its day (8 characters) and its hour (11).
         today = [each for each in backups.names() if each[:8] == name[:8]]
         self._is_first_of_hour = not any(each[:11] == name[:11] for each in today)
         with suppress(BackupError):  # A damaged list is named when the new set is complete.
@@ -91,6 +92,7 @@ class IncrementalChunkWriter:
         is_at_rest = bool(state) and max(changed_ns for _, changed_ns in state) <= (self._now_s - AT_REST_S) * 1e9
         mark = sha256(msgspec.json.encode([state, self._encrypted_to])).hexdigest()[:32] if is_at_rest else None
         whole = _chunk_name(entry, mark)
+        # A followed file is large, and gets incremental chunks. Only frequent backups have a salt.
         is_followed = self._salt and sum(size for size, _ in state) >= LARGE_BYTES and CHUNK_NAME.match(whole)
         if not (is_followed or (is_at_rest and MONTH_NAME.match(whole))):
             return []
@@ -255,6 +257,7 @@ def reassemble_file(
 
     if not (why := fault_of(len(chain))):
         return {}
+    # The largest number of chunks that gives an intact file.
     sound = bisect_left(range(1, len(chain)), True, key=lambda count: bool(fault_of(count)))
     if sound and not fault_of(sound):
         home_path = archive_name_to_home_path(entry)

@@ -133,6 +133,7 @@ def back_up_custody_store(
         with shared_lock(paths.key_file):
             with database:
                 database.execute("BEGIN")
+                # The slots of removed rows whose keys may still be in the key file. The copy has zeros there.
                 dead = key_slots_to_shred(database, files.keys)
                 while rows.copy_segment(only_full=False):
                     pass
@@ -268,6 +269,7 @@ def _copy_keys(
     blanks: dict[int, list[int]] = {}
     # A restored store gets its own first slots.
     for slot in (*range(FIRST_SLOT), *dead):
+        # The piece with this slot, and the key's offset in it.
         number, paths = divmod(slot * KEY_BYTES, PIECE_BYTES)
         blanks.setdefault(number, []).append(paths)
     pieces = []

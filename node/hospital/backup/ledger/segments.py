@@ -2,6 +2,10 @@
 
 A segment is ``age(gzip(frames))``; an export leaves ``age`` out. Its frames are the format, the chain of epochs, and
 the blocks. Its name has all that is needed to check and to order the files without a key.
+
+An *epoch* is a period with one set of validators, and the chain of epochs proves who could certify each block. A
+*reopening* cuts the ledger back and continues it in a later epoch. The archive keeps the blocks that were cut off, so
+its segments may form several *branches*.
 """
 
 import gzip
@@ -35,6 +39,7 @@ UNENCRYPTED = "plain"
 _FORMAT = b"caretrace.blocks/1"
 _LENGTH_BYTES = 4
 _FRAME_BYTES_MAX = EPOCHS_BYTES_MAX  # No block is larger.
+# A segment may exceed its size by its last block. The format and the chain of epochs are frames too.
 _CONTENT_BYTES_MAX = SEGMENT_BYTES + 3 * _FRAME_BYTES_MAX
 _CHECKSUM_DIGITS = 32
 _BAD_CHECKSUM = "it is damaged or cut: its checksum differs"
@@ -127,7 +132,10 @@ def _parse_names(names: tuple[str, ...]) -> list[Segment]:
 
 
 def restorable_height(segments: Iterable[Segment]) -> int:
-    """Return how far linked segments reach from block 1. Of two branches, that of the later epoch counts."""
+    """Return how far linked segments reach from block 1. Of two branches, that of the later epoch counts.
+
+    This reads only names, so the caller must leave damaged segments out.
+    """
     # Old blocks may be archived later than new ones, so a branch has the greatest epoch of its segments.
     epoch_at: dict[tuple[int, str], int] = {}
     for segment in sorted(segments):
