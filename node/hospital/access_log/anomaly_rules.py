@@ -91,6 +91,9 @@ DAY_MS = 86_400_000
 BEFORE_MS = 7 * DAY_MS
 AFTER_MS = 30 * DAY_MS
 """A treatment also explains accesses that prepare it, and those for the letter and the bill."""
+# The reasons that make an access unusual. Their sum is its score. The user is the patient (``oneself``), lives in the
+# same house (``address``) or ``street``, or shares a ``surname``. The patient works here (``colleague``). No encounter
+# explains the access (``no-treatment``). These keys are stored in verdicts, and are values in responses.
 POINTS = {"oneself": 8, "address": 6, "surname": 3, "street": 3, "colleague": 3, "no-treatment": 1}
 
 _ABBREVIATIONS = (
@@ -322,6 +325,7 @@ def missing_comparison_data(staff_member: StaffMember, patient: NormalisedDemogr
         return [*gaps, "staff-unknown"]
     if not staff_member.traits.address:
         gaps.append("staff-address")
+    # Without the employee's own MRN, only both birth dates can show that they are the patient.
     if not (staff_member.patient or (staff_member.traits.birth_date and (patient.birth_date or not patient.family))):
         gaps.append("birth-date")
     return gaps

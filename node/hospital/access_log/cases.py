@@ -7,6 +7,10 @@ how many patients have it. A case needs accesses that chance and the department'
 
 Rarity is the share of patients with that name or street, times the share of the peers' accesses that are like this one.
 An access to a former patient of the own department is less rare than one to a stranger.
+
+A *stranger* is an access whose care relationship is weaker than is usual in the user's group. So a laboratory, whose
+staff mostly open other departments' patients, is a *service*, and its accesses are no strangers. A case's *weight*
+orders the list. It is logarithmic, and a case needs at least 0. A set of ``places`` has indices into the features.
 """
 
 from collections import Counter, defaultdict
@@ -26,6 +30,7 @@ PEERS_MIN = 5
 """Fewer active people than this are compared with a wider circle."""
 SERVICE_PEOPLE_MIN = 3
 SERVICE_PATIENTS_MIN = 10
+# A count is still ordinary up to so many spreads above the upper quartile (``_norm``).
 _SPREADS = 6
 _SPREAD_MIN = 0.7
 _CLEAR = 1.5
@@ -36,6 +41,8 @@ _RARE_SHARE = 0.01
 _ALWAYS = {"oneself": 4.0, "address": 2.0, "team": 1.0}
 """These reasons make a case however common they are, and add this much to its weight."""
 
+# ``employee``: the odd accesses of one user. ``colleague``: those to one patient who works here. ``many-people``: a
+# patient whom unusually many have opened (a crowd). ``many-patients``: a user who has opened unusually many (a hunt).
 Kind = Literal["employee", "colleague", "many-people", "many-patients"]
 _Job = tuple[str, str]
 """A group and a role."""
@@ -44,6 +51,9 @@ _Job = tuple[str, str]
 class CareRelationship(IntEnum):
     """The care relationship between a user and a patient at the time of an access."""
 
+    # From TREATS on, a higher value is a weaker relationship, and the code compares them. UNKNOWN: the tables cannot
+    # tell. TREATS: the user or their department treats the patient around that time. OTHER_DEPARTMENT: only others do.
+    # NO_STAY: nobody does. ``officer`` assigns them.
     UNKNOWN = 0
     TREATS = 1
     TREATS_AT_ANOTHER_TIME = 2
@@ -316,6 +326,7 @@ class _CoincidenceModel:
             own = self._unlisted[contact.staff_member.id]
             if (unlisted := (self._unlisted_accesses - own + 1) / (self._accesses - own + 2)) < _RARE_SHARE:
                 chances["unlisted"] = unlisted
+        # The chances are multiplied. The weight is 0 if they predict BY_CHANCE_MAX such accesses on the busiest day.
         weight = log10(BY_CHANCE_MAX / self._accesses_a_day) - sum(map(log10, chances.values()))
         if bonus := max((_ALWAYS.get(each, 0) for each in chances), default=0):
             return max(weight, 0) + bonus, tuple(chances)

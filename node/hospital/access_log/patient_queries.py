@@ -2,6 +2,9 @@
 
 Another member responds only if the patient or a delegate has signed a pass for the requesting member. So no hospital
 learns by itself who has accessed a patient's data in another one.
+
+A *pass* is the text ``PATIENT.SIGNER.UNTIL.SIGNATURE``, with two DIDs and a time in seconds. An *unclaimed* chart was
+registered without a key. A patient's own pass also opens the unclaimed charts that this member has matched with hers.
 """
 
 import logging
@@ -51,6 +54,7 @@ SAME_TIME_LINES_MAX = 10_000
 ANSWER_BYTES_MAX = 7 << 20
 
 T = TypeVar("T")
+# What patients see of the staff: name and role, only the role, or neither.
 Names = Literal["name", "role", "withheld"]
 _Ms = Annotated[int, msgspec.Meta(ge=0, le=END_MS)]
 _Short = Annotated[str, msgspec.Meta(max_length=16)]
