@@ -110,11 +110,13 @@ class NotificationAddress(msgspec.Struct, frozen=True, kw_only=True):
     id: str
     address: str
     language: Language
+    # Whether messages may name the practitioner, and show the end of another patient's DID.
     names: bool
     key: bytes
     code: str
     asked_ms: int
     wrong_codes: int = 0
+    # The mail server has rejected the address for good.
     is_refused: bool = False
 
 
@@ -438,11 +440,12 @@ def _news_of(event: Event) -> NotifiableEvent | None:
 def _audience(state: StateReader, news: NotifiableEvent, time_s: int) -> Iterator[bytes]:
     """Yield the patient, and the people who act for them and may know this. Nobody is told of their own act."""
     access = ACCESSES.get(state, news.access) if news.kind == "read" else None
-    # An emergency has its own message.
+    # A read in an emergency (``access.case``) is no news, because the emergency has its own message.
     if news.kind == "read" and (news.actor == news.patient or (access is not None and access.case is not None)):
         return
     for person in (news.patient, *DELEGATES.get(state, news.patient)):
         delegate = find_delegate_restrictions(state, news.patient, person, time_s)
+        # A delegate with restrictions hears of no study's read, and of no record that is hidden from them.
         if access and delegate and (access.study or not delegate.sees_record(state, access.record, None)):
             continue
         if person != news.actor and _may_know(state, person, news.kind, news.patient, time_s):
@@ -649,6 +652,7 @@ class MailSubscriptions:
         searched = stored if gaps else stored[height + 1 - lowest :]
         recent = searched.start + bisect_left(searched, oldest_ms, key=lambda each: ledger.header(each).time_ms)
         for gap in gaps:
+            # A gap is searched once all its blocks have arrived, or those that are still missing are too old for news.
             if gap[1] <= head and (lowest <= gap[0] or lowest < recent):
                 rest = tuple(each for each in self._progress.gaps if each != gap)
                 await self._search(range(max(gap[0], recent), gap[1] + 1), replace(self._progress, gaps=rest))
@@ -756,6 +760,7 @@ RETRY_S = 60.0
 POSTPONED_MS = 10 * 60_000
 LATE_S = 15 * 60
 MESSAGES_AT_ONCE = 20
+# How many characters of a patient's DID tell a delegate whom a message is about.
 CODE_END = 6
 _DESPITE_DEATH = ("code", "replaced", "removed", "recovery", "key", "delegate")
 """A death may be a mistake, and must not let somebody take over an account unnoticed."""

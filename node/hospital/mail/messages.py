@@ -147,6 +147,7 @@ def format_notification_mail(language: Language, items: Sequence[NotificationIte
     if len(ordered) > LINES_MAX:
         parts.append(words["more"].format(count=len(ordered) - LINES_MAX))
     first = ordered[0]
+    # The ids of the patient's pages in node/web/pages.
     page = {"request": "allowed", "lost": "allowed", "exclusion": "allowed", "delegate": "helpers"}
     page |= dict.fromkeys(("replaced", "removed", "changed"), "mail")
     target = page.get(first.kind, "seen") if first.other is None else "acting"

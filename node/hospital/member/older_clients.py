@@ -15,6 +15,7 @@ from caretrace.protocol.versions import FORM
 
 log = logging.getLogger("caretrace.http")
 
+# The operator is told of older clients only for protocol versions from this one on.
 COUNTED_SINCE = 3
 COUNTED_DAYS = 30
 CALLERS_MAX = 10_000
@@ -48,6 +49,7 @@ class OutdatedClientCounter:
     def record_write(self, caller: str, version: int, now_ms: int) -> None:
         """Count a write. ``caller`` is empty for the node's own socket."""
         caller = caller or f"{_LOCAL} {version}"
+        # ``FORM`` is the newest protocol version that changed receipts and proofs. A client that has it is current.
         if version >= FORM:
             self._writers.pop(caller, None)
         elif caller in self._writers or len(self._writers) < CALLERS_MAX:

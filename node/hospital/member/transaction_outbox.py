@@ -37,6 +37,7 @@ from node.ledger.execution.includable import TransactionRejection
 log = logging.getLogger("caretrace.custody")
 
 LIFETIME_S = 600
+# Rejections after which a transaction stays stored, and is submitted again.
 _TRANSIENT = ("mempool.full", "disk.full", "disk.failed", "tx.replayed", "tx.expired")
 
 

@@ -64,6 +64,7 @@ class Worker(ABC, Generic[Key]):
         self._context = context
         self.pending: dict[Key, int] = {}
         """The unfinished jobs, oldest first, each with the time in milliseconds at which this run learned of it."""
+        # The jobs that were enqueued since the last round began. They run without waiting for ``retry_s``.
         self._fresh: set[Key] = set()
         self._damaged: set[Key] = set()
         self._is_starting = False

@@ -1,6 +1,10 @@
 """Tells each reader's own hospital that this one has messages for them, so that it knows whom to ask and can mail.
 
 An announcement says nothing about the message. Sending it again does no harm.
+
+A *reader* is a patient, or a delegate who may read for them. ``watermarks`` detects that a hospital has lost
+announcements, which are then all repeated to it. ``silent`` has the members that have not answered in this round, so
+that each costs only one timeout.
 """
 
 import logging

@@ -137,6 +137,7 @@ class PatientMessageExchange:
 
     def has_pass(self, member: str, query: MessageQuery) -> bool:
         """Tell whether the reader has let this member ask for their messages now."""
+        # node/web/js/messages.js signs the same text.
         said = f"CARETRACE/message-pass/1 {self._context.custodian.chain_id.hex()} {member} {query.until_s}"
         return self._has_signed(query.reader, said.encode(), query.signature, query.until_s)
 

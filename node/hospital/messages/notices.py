@@ -1,4 +1,8 @@
-"""Writes the notices that need no officer. Each has an id that follows from its subject, so none is written twice."""
+"""Writes the notices that need no officer. Each has an id that follows from its subject, so none is written twice.
+
+The pages choose a notice's text by its ``kind`` (node/web/pages/messages.js, node/web/words). A change of a kind or of
+a subject changes the ids, so patients would get those notices again.
+"""
 
 from bisect import bisect_left
 from collections import defaultdict
@@ -184,6 +188,7 @@ class RecallNoticeWorker(SingleJobWorker):
             None
             for payload, event in block.events("product.")
             if isinstance(event, LotRecalled | UnitsRestored | UnusableDispensed)
+            # "product.dispense/2" reports a pack that was dispensed earlier.
             or (isinstance(event, UnitDispensed) and payload.method.name == "product.dispense/2")
         ]
 

@@ -162,6 +162,8 @@ class PatientProductLookup:
     async def _own_recalls(self, peer: str, request: RecordRelevanceRequest) -> _Explained:
         """Return the newest word about each lot; None if this node cannot tell."""
         try:
+            # True if nothing of these categories is closed to the reader. None if the asking member is not the
+            # reader's, or the ledger lacks their listing of this chart.
             offers_all = await self._records.offers_all(peer, request, {"medication", "device"})
             if offers_all is None:
                 return None

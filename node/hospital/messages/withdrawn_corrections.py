@@ -75,6 +75,7 @@ class WithdrawnCorrectionLookup:
         standing = set[bytes]()
         for each in (each for each in messages if each.kind == "correction" and each.record):
             entry = CORRECTIONS.get(self._context.state, each.record)
+            # Only the requests of the present dispute count. It stands while one of them is not withdrawn.
             if entry and entry.refusal is None and (each.is_open or each.ended_ms >= entry.time_ms):
                 (withdrawn if each.outcome == "withdrawn" else standing).add(each.record)
         return tuple(sorted(withdrawn - standing)[:WITHDRAWN_MAX])
