@@ -157,6 +157,7 @@ class PredecessorBackupImporter(Worker[str]):
     def _waiting(self) -> dict[str, list[Path]]:
         """Return the folders of each member's backups, the oldest first."""
         found: dict[str, list[Path]] = {}
+        # MEMBER.SET, where SET is a time in UTC. A folder that is half unpacked or half removed begins with a dot.
         for path in sorted(self._home.adopted_folder.glob("[a-z]*.*Z")):
             found.setdefault(path.stem, []).append(path)
         return found
@@ -166,6 +167,7 @@ class PredecessorBackupImporter(Worker[str]):
         waiting = self._waiting()
         is_changed = False
         self._successor.erasures.adopting = set(waiting)
+        # Commands up to 0.9.0 recognise these warnings by the words "backup of".
         self.warnings = {member: self.warnings[member] for member in waiting if member in self.warnings}
         for member, (*older, newest) in waiting.items():
             try:
@@ -315,6 +317,7 @@ class _Adoption:
         with suppress(BlobNotFoundError, DataKeyDamagedError):
             # A record that was ingested again since this backup has its ciphertext under another id.
             kept = own.get(record if entry else current_record_id(own, current_record_id(self._keys, record)))
+        # Only the newest backup gives records. Of an older one, this removes the ciphertext that no key here names.
         if kept is None and keys is self._keys and self._is_inherited(record):
             self._take_ciphertext(keys, adopted.blob)
             own.keep(record, kept := adopted)
@@ -366,6 +369,7 @@ class _Adoption:
             )
 
         def renamed(patient: str) -> str:
+            # An MRN, as ``system|value``. Any other name but a DID means something only at the predecessor.
             if "|" in patient:
                 return self._component(DemographicsStore).adopted_mrn(self._names, member, patient)
             return patient if is_did(patient) else f"{member}:{patient}"

@@ -51,6 +51,7 @@ ARCHIVE_STALLED_MINUTES = 60
 NAMED_MAX = 20
 _DAY_MS = 86_400_000
 _NOT_MOUNTED = ("backup.not_found", "backup.not_mounted")
+# The kinds of proposal that cost the member they name its key or its place, each with the alert's words.
 _LOSSES = {
     "officers": "replace this hospital's organisation key",
     "remove": "remove this hospital",
@@ -135,6 +136,7 @@ def archive_alerts(status: ArchiveStatus, due_ms: int) -> Iterator[Duty]:
         yield operator_alert("archive_failed", f"the ledger is not archived: {status.failure}")
     elif status.progress_ms < due_ms:
         yield operator_alert("archive_failed", "archiving the ledger has made no progress for over an hour")
+    # ``first`` begins the newest run of blocks without a gap, and a rebuild needs all blocks from 1 on.
     elif status.first > 1:
         what = f"the archive cannot rebuild the ledger, because it lacks block {status.restorable + 1}"
         yield operator_alert("archive_incomplete", what)
@@ -213,6 +215,7 @@ class OperatorAlertMonitor:
         alerts += overbroad_exclusion_alerts(self.sampling.closed_in_doubt, sorted(self._label_keys.outdated_rules))
         if lost := self._lost_mrns.warning():
             alerts.append(operator_alert("mrns_lost", lost))
+        # Only a version up to ``FORM`` changes receipts and proofs, so clients need not support a later one.
         version = min(_version_to_support(state, now_ms), FORM)
         if version >= COUNTED_SINCE and (count := self.older_programs.count(version, now_ms)):
             programs = _counted(count, "program", "programs")

@@ -1,4 +1,9 @@
-"""The conditions that leave a node ready: of its links, its clock, the other members and its background work."""
+"""The conditions that leave a node ready: of its links, its clock, the other members and its background work.
+
+``status`` collects them, and ``node.conditions`` defines their codes. The faults that end readiness are in
+``readiness``, which also defines *reached*, *voter* and *shut out*. A *twin* is a second machine with a member's node
+key.
+"""
 
 from collections.abc import Iterator
 
@@ -64,6 +69,7 @@ def member_conditions(node: NodeComponents, readiness: NodeReadiness) -> Iterato
     validators = node.replica.opened.ledger.validators
     voters = readiness.voters()
     silent = sorted(validators.names - voters)
+    # Commands up to 0.9.0 search for phrases of the three texts below, so keep their wording.
     if silent and len(voters) == validators.quorum:
         causes = (f"{each} {'does not vote' if each in readiness.reached() else 'is not connected'}" for each in silent)
         text = f"nothing can be committed if one more validator fails: {', '.join(causes)}"

@@ -1,4 +1,4 @@
-"""Chooses the files of a home that a check reads, so that years of logs make neither a start nor a day dearer."""
+"""Chooses the files of a home that a check reads, so that years of logs do not slow down a start or a daily check."""
 
 from collections.abc import Iterable, Mapping
 from contextlib import suppress

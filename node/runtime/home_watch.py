@@ -74,6 +74,7 @@ class HomeIntegrityWatch:
         )
         self._searches = PatientSearchLog(home.logins_folder, node.hospital.custodian)
         self._damaged_lines = Counter[str]()
+        # ``_in_store`` and ``_in_keys_of_goods`` write the lines that are parsed here and in ``quick_check``.
         listed = (line.removeprefix("row ") for line in self._inventory.published())
         self.store_watch = StoreIntegrityWatch(
             node.hospital.store, [int(slot) for slot in listed if slot.isdecimal() and len(slot) < 16]

@@ -90,6 +90,7 @@ class LastHourMetricsRecorder:
         yield from (("lost", name) for name in sorted(missing - self._missing))
         # A member that was removed is no longer missing, and not back either.
         yield from (("back", name) for name in sorted(self._missing - missing) if name in seen.connected)
+        # Both are true if the quorum has just come back, and both false if it was just lost.
         if self._is_stopped is seen.has_quorum:
             yield "quorum_back" if seen.has_quorum else "quorum_lost", ""
         self._missing = missing

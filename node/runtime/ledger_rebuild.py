@@ -3,6 +3,10 @@
 Nothing is trusted because the archive has it. Blocks above the head are verified and executed again, as in
 ``ledger verify``. Blocks below a pruned history are verified as if another member had sent them.
 A copy of the ledger spares the execution of its blocks.
+
+The archive consists of *segments*: files with a range of blocks (``node.hospital.backup.ledger.segments``). A
+*reopening* restarts a stuck ledger in a new *epoch*, and drops the old epoch's blocks above a height. So two segments
+may have different blocks of one height. The later epoch is tried first, and dropped blocks are never executed.
 """
 
 from collections.abc import Sequence
@@ -138,6 +142,7 @@ class _ArchiveReader:
             raise UnusableCopyError(f"a reopening has dropped its block {copy.head.height}")
         if any(known.header != copied.header for known, copied in zip(epochs.links, copy.epochs.links, strict=False)):
             raise UnusableCopyError("it has other epochs than the archive, so a reopening has dropped one of the two")
+        # One common block is enough, because each header commits to all blocks below it.
         lowest = min(copy.history_from, copy.head.height)
         for segment in self.newest_first:
             height = min(segment.last, copy.head.height)

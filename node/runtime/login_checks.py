@@ -181,8 +181,10 @@ def _sample(
 ) -> DetectedLoginSettings:
     """Find the claim with the roles. If the login cannot be read, the checks say why."""
     found = DetectedLoginSettings()
+    # The empty name stands for the claim in the settings. ``BY_PERSON`` takes the person's own name as the role.
     claims = _USUAL_ROLE_CLAIMS if settings.role_claim == BY_PERSON else ("", *_USUAL_ROLE_CLAIMS)
     with suppress(ProviderError, TokenError):
+        # First the token alone, then also the provider's userinfo endpoint.
         for asks in (False, True):
             userinfo = fetch_userinfo(provider, credential) if asks else b""
             # Presets say how their provider sends roles, and its sub is no name that people know.

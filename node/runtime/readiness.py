@@ -1,7 +1,7 @@
 """Decides whether a node is ready: it is a member, votes if it should, has a quorum, the newest blocks and its disks.
 
 Load balancers route by readiness (``/readyz``), so only faults that keep this node from serving affect it. Commands up
-to 0.9.0 search these texts for phrases, so take care when you reword one.
+to 0.9.0 search these texts for phrases. The comment above the class lists them.
 
 A validator is *reached* if it is connected, and a *voter* if it has also not said that it does not vote. A node is
 *shut out* if it is not a member, or if the members refuse its key. There are four questions, which differ on purpose:
@@ -9,7 +9,7 @@ A validator is *reached* if it is connected, and a *voter* if it has also not sa
 | method | asked for | says |
 |---|---|---|
 | ``conditions`` | readiness and the status | each fault, also of a disk, with its remedy |
-| ``is_connected`` | verdicts on packs | a quorum of voters is reached, and at most two known blocks are missing |
+| ``is_connected`` | verifying packs | a quorum of voters is reached, and at most two known blocks are missing |
 | ``may_be_behind`` | each request | the state may be old: not connected, or starting, or stalled |
 | ``why_no_quorum`` | people who wait for a commit | too few validators are left, and that is likely to last |
 
@@ -46,6 +46,10 @@ RECONNECT_S_MAX = 120
 """A validator that has been silent for less may still be connecting, so nobody is advised to replace it."""
 
 
+# Keep these phrases: "another machine uses this node's key", "refuse its key", "not the one that the ledger states",
+# "only follows", "not admitted", "removed from the network", "a recovery that ends it lies in its home". Texts from
+# other modules pass through here too: "is not mounted", "takes no writes", "still uses the old ones".
+# ``testnet/cluster.py`` searches for more: see ``_LASTING`` and ``_SOON_LASTING``.
 class NodeReadiness:
     """Derives a node's role, its quorum and its readiness from its components."""
 
@@ -86,6 +90,9 @@ class NodeReadiness:
         yield from self._voting_faults()
         if shut_out := self.why_shut_out():
             yield self._fault(shut_out, self.membership())
+        # A *reopening* (in texts: recovery) restarts a stuck ledger in a new epoch, above a height that the
+        # organisations have signed. ``reopening_refused`` says why the one in this home cannot be applied. ``left_out``
+        # says that one ends the epoch below blocks that this node holds.
         for why in filter(None, (self._replica.reopening_refused, self._replica.chain.left_out)):
             yield self._fault("reopening_refused", why)
         if too_old := self._waits_for_programs():
@@ -97,6 +104,11 @@ class NodeReadiness:
 
     def _voting_faults(self) -> Iterator[NodeCondition]:
         """Say why this node does not vote although it should."""
+        # ``validates``: this node's key is a current validator's. Such a node ``votes`` unless it is:
+        # * ``halted``: the engine has stopped voting in this epoch, for example because its vote log may lack votes.
+        # * ``is_sealed``: its home has a reopening that ends this epoch (see ``replica``).
+        # * ``is_outside_view``: it has left its view, and the others have not followed in time.
+        # Even then the engine ``may_vote`` only after its start, in which it asks the others for its earlier votes.
         driver = self._replica.driver
         if driver.halted is not None:
             yield self._fault("not_voting", f"it is non-voting and only follows: {driver.halted}")
@@ -162,7 +174,10 @@ class NodeReadiness:
         return "admitted as observer"
 
     def _refused(self) -> str:
-        """Say whether all members refuse this node's key. They may know newer blocks than this node."""
+        """Return the end of a sentence if some members refuse this node's key and none is connected; else nothing.
+
+        They may know newer blocks than this node.
+        """
         statuses = self._replica.network.statuses()
         refused = sum(peer.why == REFUSED for peer in statuses)
         if not refused or any(peer.connected for peer in statuses):
@@ -238,6 +253,7 @@ class NodeReadiness:
         """
         validators = self._replica.opened.ledger.validators
         missing = {peer.name for peer in self._replica.network.statuses() if (peer.silent_s or 0) >= GONE_S_MIN}
+        # These peers report that they are halted. Unlike a view change, that does not pass by waiting.
         missing |= self._node.presences.with_lost_votes
         if self._replica.driver.halted is not None or self._replica.is_sealed:
             missing.add(self._name)
@@ -249,7 +265,10 @@ class NodeReadiness:
         return f"there is no quorum: {validators.quorum} validators must vote (missing: {names})"
 
     def _lacks_quorum(self, *, may_be_lost: bool) -> list[str]:
-        """Say which validators are missing for a quorum; empty if enough of them vote."""
+        """Say which validators are missing for a quorum; empty if enough of them vote.
+
+        Only with ``may_be_lost`` does it suggest a reopening. The caller passes False if it knows another cause.
+        """
         validators = self._replica.opened.ledger.validators
         voters = self.voters()
         if len(voters) >= validators.quorum:

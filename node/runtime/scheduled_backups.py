@@ -75,6 +75,7 @@ class BackupScheduler:
 
     def count(self) -> None:
         """Bring ``unsaved`` up to date. This blocks on the disk."""
+        # A slot is the number of a row in the store, and slots only grow. A backup's status names its last one.
         if (saved := read_backup_status(self._home).slot) != self._saved_slot:
             self.unsaved, self._counted_slot = self._store.count_after(RECORD, saved)
             self._saved_slot = saved

@@ -58,6 +58,7 @@ class StoreIntegrityWatch:
         while True:
             writes = store.writes
             await trio.sleep(PAUSE_S)
+            # There are new writes, and either none came during the pause or the time is up.
             if store.writes != emptied and (store.writes == writes or trio.current_time() >= due):
                 writes = store.writes
                 due = trio.current_time() + BUSY_S_MAX
@@ -93,6 +94,7 @@ class StoreIntegrityWatch:
         if not after and self._is_small():
             store.check_database()
         rows = store.check_rows(after, ROWS_PER_TURN)
+        # A row's slot is its number, and the first four bytes of its tag show its kind (``vault.rows``).
         self._suspect_slots |= {slot for slot, tag, opens in rows if not opens and tag[:4] not in _CHECKED_ELSEWHERE}
         cursor = rows[-1][0] if len(rows) == ROWS_PER_TURN else 0
         if cursor != after:
