@@ -1,4 +1,9 @@
-"""Reads a DICOM file as a resource: its patient, its date, all its texts, and the document that it encapsulates."""
+"""Reads a DICOM file as a resource: its patient, its date, all its texts, and the document that it encapsulates.
+
+The resource lets ``analysis`` classify the file. A DICOM file is a series of *elements*. Each has a tag (a group and a
+number), a length, and a value. Its type is its *VR* (value representation), which files with implicit VR leave out. A
+sequence (``SQ``) has *items*, which consist of elements again.
+"""
 
 import logging
 import warnings
@@ -25,15 +30,19 @@ from node.formats.xml_tree import ELEMENTS_MAX
 logging.getLogger("pydicom").disabled = True
 warnings.filterwarnings("ignore", module="pydicom")
 
+# The VRs of free text.
 _TEXTS = frozenset({"LO", "LT", "SH", "ST", "UC", "UT"})
 # They name places, people and machines. A "Psychiatric Hospital" takes X-rays too.
 _NOT_SAID = ("Institution", "Manufacturer", "Station", "Software", "Issuer", "PatientID", "PatientAddress")
 _DATES = ("StudyDate", "SeriesDate", "AcquisitionDate", "ContentDate", "AcquisitionDateTime")
 _SYSTEMS = {"LN": "http://loinc.org", "SCT": "http://snomed.info/sct", "I10": "http://hl7.org/fhir/sid/icd-10"}
+# The group of the tags that begin an item, or end an item or a sequence.
 _MARKS = 0xFFFE
 _ITEM = 0xE000
 _PIXELS = 0x7FE0
+# The length of a value that ends with such a mark.
 _UNDEFINED = 0xFFFFFFFF
+# After these VRs, the length has four bytes instead of two.
 _LONG_KINDS = frozenset(b"OB OD OF OL OV OW SQ SV UC UN UR UT UV".split())
 _PREGNANT = 3
 """The value of Pregnancy Status for "definitely pregnant"."""
@@ -107,6 +116,7 @@ def _has_too_many(elements: memoryview, order: str) -> bool:
         if group == _PIXELS and length == _UNDEFINED:
             break
         count += 1
+        # Skip the value, unless it is a sequence: its items count too.
         if length != _UNDEFINED and (length < 8 or elements[at : at + 4] != item):
             at += length
     return max(count, items) > ELEMENTS_MAX

@@ -1,4 +1,11 @@
-"""Reads the lots of a recall from pasted text, CSV or xlsx. What may not be a lot is refused, never skipped."""
+"""Reads the lots of a recall from pasted text, CSV or xlsx. What may not be a lot is refused, never skipped.
+
+A lot that is skipped or misread escapes the recall. So any doubt refuses the whole list, and a person corrects it.
+
+A text is a *table* if one of its first lines names a column of lots. Otherwise it is a *list*, in which each word is a
+lot. ``is_saved`` says that the text is from a file, and ``is_cell`` that a spreadsheet may have formatted it. There,
+what looks like a date or like "1,234" may be a damaged lot.
+"""
 
 import csv
 import re

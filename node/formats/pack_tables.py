@@ -13,6 +13,7 @@ HEADER_LINES_MAX = 30
 _INVISIBLE = "\ufeff\u200b\u200e\u200f\u2060"
 _QUOTED = re.compile(r'="([^"]*)"|"([^"]+)"|\'([0-9].*)')
 """Matches what protects a number from a spreadsheet: ``="0042"``, ``"0042"`` and ``'0042``."""
+# A long number that a spreadsheet has rounded, such as 1.2E+15. Its last digits are lost.
 ROUNDED = re.compile(r"[0-9](?:[.,][0-9]+)?[eE]\+[0-9]+")
 _MONTH = "(?:Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec)"
 DATED = re.compile(
@@ -22,6 +23,7 @@ DATED = re.compile(
 """What a spreadsheet turns serial numbers such as ``MAR1`` and ``1-3`` into."""
 RULE = re.compile(r"[-=+:]{3,}")
 """Matches a cell of the line that some programs draw below the column names."""
+# What people and programs write into a cell that has no value, in lower case.
 NOTHING = ("", "-", "--", "?", "n/a", "na", "nan", "nil", "none", "null")
 
 

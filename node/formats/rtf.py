@@ -18,10 +18,13 @@ _TOKEN = re.compile(
     rb"|(?P<text>[^\\{}\r\n]+)",
     re.DOTALL,
 )
+# Control words that separate the words of the text.
 _BREAKS = b"""par pard line tab cell nestcell row nestrow sect page column emspace enspace qmspace emdash endash bullet
     lquote rquote ldblquote rdblquote chftn pmartabql pmartabqc pmartabqr"""
+# These begin a group whose text is outside the body's flow. It is collected separately.
 _ASIDES = b"""header headerl headerr headerf footer footerl footerr footerf footnote annotation shptxt listtext pntext
     title subject author operator keywords doccomm xe tc deleted"""
+# These begin a group without text for readers. It is dropped.
 _FORMATTING = b"fonttbl colortbl stylesheet listtable themedata colorschememapping latentstyles datastore"
 _BREAK_WORDS, _ASIDE_WORDS, _FORMATTING_WORDS = (frozenset(each.split()) for each in (_BREAKS, _ASIDES, _FORMATTING))
 _IMAGE_WORDS = (b"pict", b"objdata")

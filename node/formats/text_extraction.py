@@ -25,6 +25,7 @@ _WIDE = re.compile(rb"\xff\xfe|\xfe\xff|\0\0\xfe\xff|\0?(?:[\t-~]\0){8}|\0{0,3}(
 _NOT_BASE64 = re.compile(r"[^A-Za-z0-9+/=_\s-]")
 _AFTER_PADDING = re.compile(r"=[=\s]*")
 _URL_SAFE = str.maketrans("-_", "+/")
+# Four or more printable characters, of one byte or in UTF-16. An old Word file is only searched for these.
 _RUNS = re.compile(rb"[\x20-\x7e\xa0-\xff]{4,}|(?:[\x20-\x7e\xa0-\xff]\x00){4,}")
 
 
@@ -83,6 +84,7 @@ def from_base64(text: str) -> bytes:
     """
     if text.startswith("data:"):
         text = text.partition(",")[2]
+    # A single line of which more than a twentieth is spaces is prose, even if base64 has all its letters.
     if _NOT_BASE64.search(text) or (text.strip().count(" ") * 20 > len(text) and "\n" not in text):
         return text.encode(errors="replace")
     pieces = ("".join(each.split()) for each in _AFTER_PADDING.split(text.translate(_URL_SAFE)))

@@ -39,6 +39,7 @@ PDFS_MAX = 100
 UNPACKED_BYTES_MAX = 256 << 20
 """The size of all files within one record, on all levels together."""
 
+# Signs of CDA or FHIR. A text that has them and cannot be parsed is a fault. Any other is kept as a plain file.
 _CLINICAL = re.compile(
     r"""<(?:[\w.-]{1,40}:)?ClinicalDocument[\s>]|=\s{0,9}["']http://hl7\.org/fhir["']|"resourceType\\?"\s{0,9}:"""
 )

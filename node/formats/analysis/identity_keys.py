@@ -3,6 +3,9 @@
 The first sections follow references within a file. They replace references by record ids, and classify child resources
 (``parts``) as strictly as their parents (``wholes``). A resource's identity keys are its ids, its subject matter and
 its version. Its title comes last.
+
+Ingest compares identity keys to tell a duplicate from a new version, and to recognise what a patient has erased. Their
+digests are stored. So a change in how one is computed makes known records look new.
 """
 
 import json
@@ -147,6 +150,7 @@ _MEDICINE = "medicationReference.reference"
 _STAYS = ("encounter", "context", "context.encounter")
 FOLLOWS = (_MEDICINE, *(f"{each}.reference" for each in _STAYS))
 RESULTS = frozenset({"DiagnosticReport", "Observation"})
+# The levels of confidentiality below restricted and very restricted.
 NOT_STRICT = frozenset(CONFIDENTIALITY) - {"R", "V"}
 _GUESS = "it is filed as strictly as the entry that it is a part of"
 
@@ -315,6 +319,7 @@ EVERYWHERE = "urn:uuid"
 """The server of an id that is a UUID."""
 NAMES_MAX = 32
 """Attack: a resource has a million identifiers or codes. The node only uses the first ones."""
+# A version's stage by its statuses: one of ``_INTERIM``, any other, or one of ``_ENDED``. The numbers are stored.
 INTERIM, RUNNING, FINAL = range(3)
 
 _CONCEPTS = ("code", "medicationCodeableConcept", "vaccineCode", "type")

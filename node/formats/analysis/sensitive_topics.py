@@ -543,6 +543,7 @@ def _sentences(text: str) -> list[str]:
 
 def _folded(text: str) -> str:
     """Remove letter case and accents. Read ae, oe and ue like a, o and u, because older systems write umlauts so."""
+    # A suffix keeps "AIDS" apart from "aids" after the case is gone. The word lists are folded in the same way.
     text = _CAPITALS.sub(r"\g<0>0capitals", text.replace("\N{SOFT HYPHEN}", ""))
     if not text.isascii():
         text = _ACCENTS.sub("", unicodedata.normalize("NFKD", text))

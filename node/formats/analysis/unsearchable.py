@@ -52,5 +52,6 @@ def _in_sections(document: dict[str, Any]) -> Iterator[str]:
     for section in (each for each in values_at(document, "section") if isinstance(each, dict)):
         known = match_section_types(values_at(section, "code.coding.code"), str(section.get("title", "")))
         yield from (kind for each in known for kind in each.types)
+        # ``file_formats`` gives a CDA section the entry ``{}`` if it has coded entries.
         if not known and {} in values_at(section, "entry"):
             yield from ALL_KINDS

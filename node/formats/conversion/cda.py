@@ -64,11 +64,13 @@ from node.formats.conversion.stays import map_cda_stay, read_cda_visit_number, r
 from node.formats.fhir import sections
 from node.formats.xml_tree import render_text, strip_namespaces
 
+# The codes of documents and sections in this module are LOINC's.
 _DISCHARGE_SUMMARIES = ("18842-5", "11490-0", "28655-9", "34105-7", "34106-5")
 _ENDING_A_STAY = (*_DISCHARGE_SUMMARIES, "18761-7")
 """Also the transfer summary."""
 _SUMMARIES = (*_ENDING_A_STAY, "34133-9", "60591-5")
 """Documents with whole lists: also the CCD and the patient summary."""
+# The kind of list, by its section's code. Any other list is ``current``.
 _MEDICINE_LISTS = {
     "10183-2": "discharge",
     "75311-1": "discharge",
@@ -76,6 +78,7 @@ _MEDICINE_LISTS = {
     "29549-3": "administered",
     "57828-6": "prescribed",
 }
+# The sections of discharge and admission diagnoses.
 _DIAGNOSES_OF_STAY = ("11535-2", "78375-3", "46241-6", "42347-5")
 _PARENTS_MAX = 32
 """CDA lets a document replace only one."""
@@ -92,6 +95,7 @@ _SECTION_TEXTS = {
     sections.ENCOUNTERS: "stays",
 }
 """The other converted sections, each with the section of a summary that has its facts."""
+# The parts of the header whose topics cover the whole document, such as the name of a psychiatric clinic.
 _TYPE_AND_SERVICE = (
     *("code", "title", "author", "custodian", "componentOf"),
     *("documentationOf/serviceEvent/code", "recordTarget/patientRole/providerOrganization"),
@@ -100,6 +104,7 @@ _SUBJECTS = (
     *(".//manufacturedMaterial/code", ".//playingEntity/code", ".//playingDevice/code", ".//translation"),
     *(".//observation/value", ".//procedure/code", ".//encounter/code"),
 )
+# A row with such words does not count when a table has more rows than the section has entries.
 _NOT_CURRENT = re.compile(
     r"\b(stop|discontinu|no longer|no known|inactive|completed|resolved)|\Ano(ne)?\b", re.IGNORECASE
 )

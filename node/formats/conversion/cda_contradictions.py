@@ -1,6 +1,10 @@
 """Compares a coded entry with its passage. The narrative is what the author has signed, so it wins.
 
 The comparisons know English, and mark only what cannot be read in another way.
+
+A *passage* is the row, item or paragraph of the narrative that an entry is about (``cda_passages``). The ``check_``
+functions correct or remove a coded value, and leave a mark for readers. The ``complete_`` functions add what only the
+passage says. ``cda`` calls both only if an entry has one fact, and a passage of its own.
 """
 
 import re
@@ -42,6 +46,7 @@ _FREQUENCY = re.compile(
     r"|(?:(?P<count>once|twice|(?:one|two|three|four|[1-9])(?= times? ))(?: times?)? )?"
     r"(?:(?P<day>daily|(?:a|per|every) day)|weekly|(?:a|per|every) week))\b"
 )
+# If such a word remains beside a frequency, the schedule is too complex to compare.
 _OTHER_SCHEDULE = re.compile(
     r"\b(times?|x|[0-9]x|every|other|and|or|then|meals|divided|max\w*|exceed|up to|twice|thrice|total|bi)\b"
 )
@@ -166,6 +171,7 @@ def check_medicine(resource: Json, passage: Passage) -> Json:
     repeat = dosage.get("timing", {}).get("repeat", {})
     words = " | ".join(passage.cells).casefold()
     disputed = list[str]()
+    # A disputed part is removed and never replaced by a guess. The passage then stands as the directions.
     if written_name := _find_other_strength(name, dose, passage):
         resource = resource | {"medicationCodeableConcept": {"text": written_name}}
         disputed.append("strength")
@@ -233,10 +239,12 @@ def _contradicts_period(repeat: Json, words: str) -> bool:
         return False
     longest = repeat.get("periodMax") or repeat["period"]
     coded = float(longest * _HOURS[repeat["periodUnit"]] / repeat["frequency"])
+    # "At bedtime" alone means at most once a day.
     if not written and _BEDTIME.search(words) and not _DAYTIME.search(words):
         return coded < _HOURS["d"]
     if len(written) != 1 or "periodMax" in repeat:
         return False
+    # A twentieth allows for rounding, as in 0.33 days for 8 hours.
     return abs(coded - written.pop()) > coded / 20
 
 

@@ -9,7 +9,10 @@ from node.formats.conversion.facts import Json, UnconvertibleError
 
 _PERIOD_UNITS = ("s", "min", "h", "d", "wk", "mo", "a")
 _PER_DAY = {"h": 24, "d": 1}
+# HL7's timing events, which FHIR has too: bedtime, waking, and with (C), before (AC) or after (PC) a meal. A final M, D
+# or V is breakfast, lunch or dinner.
 _EVENTS = ("HS", "WAKE", "C", "CM", "CD", "CV", "AC", "ACM", "ACD", "ACV", "PC", "PCM", "PCD", "PCV")
+# LOINC's code for directions in free text.
 _FREE_TEXT_SIG = "76662-6"
 _DOSES = {"doseQuantity": "dose", "doseQuantity/low": "lowest dose", "doseQuantity/high": "highest dose"}
 _UNITS = frozenset(("g", "gm", "mg", "mcg", "ug", "ml"))
@@ -67,6 +70,7 @@ def _format_fields(text: str) -> str:
 
 def has_only_unread_values(text: str) -> bool:
     """Tell whether a dosage's text has no directions, but only the coded values that FHIR cannot state."""
+    # ``read_dosage`` and ``_as_written`` write these words.
     return all(" as sent: " in each for each in text.split("; "))
 
 

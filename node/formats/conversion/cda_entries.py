@@ -75,6 +75,7 @@ _RELATED = "entryRelationship/observation"
 _CHILDREN_MAX = 2000
 _RELATED_MAX = 64
 _ALLERGENS_MAX = 16
+# Codes with a hyphen are LOINC's, and those of digits alone SNOMED CT's.
 _COMMENT = "48767-8"
 _RISK = "281694009"
 _ANNOTATIONS = (_COMMENT, "33999-4", "225773000", "SEV")
@@ -101,6 +102,7 @@ _ANY_ALLERGEN = {
 _CLINICAL_STATUSES = {"55561003": "active", "73425007": "inactive", "413322009": "resolved"}
 _SEVERITIES = {"255604002": "mild", "6736007": "moderate", "24484000": "severe"}
 _CRITICALITIES = {"CRITL": "low", "CRITH": "high", "CRITU": "unable-to-assess"}
+# The value of an allergy's observation, with the type and the category in FHIR. Empty means that it does not say.
 _ALLERGY_TYPES = {
     "419199007": ("allergy", ""),
     "420134006": ("", ""),
@@ -292,12 +294,15 @@ class CdaEntryMapper:
         if is_refuted and len(allergens) == 1 and concept_key(allergens[0]) in _ANY_ALLERGEN:
             category = category or _ANY_ALLERGEN[concept_key(allergens[0])]
             allergens = []
+        # "No known allergy" must be certain. A substance in words only, an unknown one, or a negated intolerance gives
+        # a gap instead.
         if is_refuted and not any("coding" in each for each in allergens):
             is_unknown = entry.get("nullFlavor") or entry.find("participant/*/*/code[@nullFlavor='OTH']") is not None
             if allergens or is_unknown or value not in _ALLERGY_TYPES or kind == "intolerance":
                 raise UnconvertibleError("it is unclear what a negated allergy denies")
             allergens = [build_no_known_allergy(category)]
             is_refuted = False
+        # Here the value is no kind of allergy, so it names the allergy itself.
         elif not allergens and value and value not in _ALLERGY_TYPES:
             allergens = self._concepts(entry, "value")
         reactions: list[Json] = [

@@ -166,6 +166,7 @@ class PassageMatching:
 
     def _find(self, statement: Element, names: Sequence[str]) -> list[Passage]:
         links = _links_of(statement)
+        # The surest way first. The first way that finds anything decides.
         ways = {"id": links, "name": [*map(str.casefold, names)], "stem": [*map(name_stem, names)], "code": [*names]}
         for way, keys in ways.items():
             candidates = (self._index.get((way, key), []) for key in keys)

@@ -68,6 +68,7 @@ class Hl7Time(NamedTuple):
     @property
     def note(self) -> str:
         """A sentence with the clock time that ``value`` lacks."""
+        # Summaries recognise this sentence by ``LOCAL_TIME_NOTE`` in ``node.summary_definition``.
         return self.clock and f"At {self.clock}; the sender gave no time zone."
 
 
@@ -94,6 +95,7 @@ def parse_time(text: str, zone: str = "") -> Hl7Time:
     written = moment.isoformat()
     seconds = int((moment if zone else moment.replace(tzinfo=UTC)).timestamp())
     if len(digits) <= 8:
+        # Keep the sender's precision: 4, 6 or 8 digits are 4, 7 or 10 characters of a date.
         return Hl7Time(written[: len(digits) * 3 // 2 - 2], "", int(moment.replace(tzinfo=UTC).timestamp()), zone)
     if zone:
         return Hl7Time(written, "", seconds, zone)
@@ -202,6 +204,7 @@ def date_by_report(resource: Json, element: str, reported: str) -> Json:
     """Give an undated resource the day of its message, and say so. Without a date, it would never count as old."""
     if element in resource or not reported:
         return resource
+    # Summaries recognise this sentence by ``REPORT_DAY_NOTE`` in ``node.summary_definition``.
     note = {"text": f"Reported on {reported[:10]}; the sender gave no other date."}
     return resource | {element: reported[:10], "note": [*resource.get("note", ()), note]}
 

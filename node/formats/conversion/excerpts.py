@@ -1,4 +1,9 @@
-"""Builds excerpts: records with a part of an original's text, for readers who do not get all of it."""
+"""Builds excerpts: records with a part of an original's text, for readers who do not get all of it.
+
+An excerpt is a DocumentReference. Its first category's code says what it has: a section's narrative (such as
+``medicines`` or ``results``), the ``hospital-course``, text that was ``also-sent`` with a fact, or the ``unconverted``
+part behind a gap. These codes are stored, and the summaries select excerpts by them.
+"""
 
 from base64 import b64encode
 from collections.abc import Iterable

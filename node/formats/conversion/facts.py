@@ -1,4 +1,9 @@
-"""The result of a conversion: the facts that an original states, and the gaps where it says more."""
+"""The result of a conversion: the facts that an original states, and the gaps where it says more.
+
+An *original* is a document or a message as its sender wrote it. A *fact* is one of its statements as a FHIR resource,
+and may become a *derived* record. A *gap* tells readers that the original may have more facts of a type. A *topic* is a
+sensitive subject: a label such as ``HIV``, or a category that needs its own consent.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -33,11 +38,13 @@ class ClinicalFactStatus(IntEnum):
     value final. The numbers are stored.
     """
 
+    # A result that is not final yet, or a provisional diagnosis.
     PRELIMINARY = 0
     STATED = 1
     CONFIRMED = 2
     FINAL = 3
     CORRECTED = 4
+    # The sender has deleted the fact, or calls it another patient's. Such a statement has no content of its own.
     WITHDRAWN = 5
     WRONG_PATIENT = 6
 
@@ -81,7 +88,9 @@ class OrderHalt(NamedTuple):
 class StatedList(NamedTuple):
     """A list of medicines, allergies or one visit's diagnoses. Only a complete one says something by an omission."""
 
+    # ``allergies``, ``medicines``, or ``diagnoses-`` and a digest of the visit's number.
     subject: str
+    # ``current``, or for medicines also ``discharge``, ``admission``, ``administered`` or ``prescribed``.
     kind: str
     date: str
     is_complete: bool

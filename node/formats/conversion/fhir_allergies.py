@@ -1,4 +1,8 @@
-"""Derives the redacted copy of an allergy that has arrived as FHIR, for readers from whom a topic in it is kept."""
+"""Derives the redacted copy of an allergy that has arrived as FHIR, for readers from whom a topic in it is kept.
+
+A *stand-in* says only that there is an allergy (``sensitive_allergies``). It is used if the substance itself is
+sensitive, or the allergy is not fully understood. An allergy that has ended or is refuted gets no stand-in.
+"""
 
 from node.formats.conversion.datatypes import drop_empty
 from node.formats.conversion.facts import ClinicalFact, Conversion, Json

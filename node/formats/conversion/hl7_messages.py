@@ -78,8 +78,10 @@ from node.formats.document_types import build_standard_coding, find_hl7_document
 from node.formats.hl7v2.parser import Hl7Message
 
 _SEVERITIES = {"SV": "severe", "MO": "moderate", "MI": "mild"}
+# IAM-17: confirmed, confirmed but inactive; unconfirmed, pending, suspect, and doubted. E is erroneous.
 _VERIFICATIONS = {"C": "confirmed", "I": "confirmed", **dict.fromkeys("UPSD", "unconfirmed")}
 _LOINC = "http://loinc.org"
+# TXA-17: authenticated, legally authenticated; dictated, in progress, incomplete, and pre-authenticated.
 _DOCUMENT_STATUSES = {"AU": "final", "LA": "final", **dict.fromkeys(("DI", "IP", "IN", "PA"), "preliminary")}
 _UNKNOWN_AMOUNT = "999"
 _NO_VACCINE = "998"
@@ -176,6 +178,7 @@ def _add_lists(
         actions = [each.code(21) for each in segments if each.name == "DG1"]
         # The subject is stored, and must not keep the number of an erased visit.
         subject = f"diagnoses-{new_content_hasher(visit.encode(errors='replace')).hexdigest()[:16]}"
+        # DG1-21 is an action code. Only S, for a snapshot, leaves the list complete.
         add(subject, diagnoses, has_all=len(diagnoses) == len(actions) and {*actions} <= {"", "S"})
 
 
@@ -226,6 +229,7 @@ def _identify_concept(concept: Json) -> str:
 def _map_allergy(segment: Hl7Segment, _visit: str) -> ClinicalFact:
     allergen = normalise_no_known_allergy(require_concept(segment.concept(3)))
     is_iam = segment.name == "IAM"
+    # AL1 and IAM share fields 2 to 5: type, allergen, severity and reactions. In IAM-6, D deletes the allergy.
     severity = _SEVERITIES.get(segment.code(4), "")
     signs = segment.concepts(5)
     if not (signs or severity) and is_placeholder(concept_name(allergen)):
@@ -262,6 +266,7 @@ def _described_concept(segment: Hl7Segment) -> Json:
 
 def _map_diagnosis(segment: Hl7Segment, visit: str) -> ClinicalFact:
     code = _described_concept(segment)
+    # DG1-6: an admitting or a working diagnosis. In DG1-21, D deletes it.
     is_provisional = segment.code(6) in ("A", "W")
     resource = {
         "resourceType": "Condition",
@@ -352,6 +357,7 @@ def _map_vaccinations(segments: Sequence[Hl7Segment], found: Conversion, setting
 def _map_vaccination(given: Hl7Segment, route: Hl7Segment, control: Hl7Segment) -> ClinicalFact:
     vaccine = require_concept(given.concept(5))
     time = given.time(3)
+    # RXA-20: complete, partially administered, refused, or not administered. RXA-18 is the reason for a refusal.
     if concept_key(vaccine) == _NO_VACCINE or given.code(20) not in ("", "CP", "PA", "RE", "NA"):
         raise UnconvertibleError("a vaccine is neither given nor refused")
     is_refused = given.code(20) in ("RE", "NA") or bool(given.concept(18) and not given.code(20))
@@ -375,6 +381,8 @@ def _map_vaccination(given: Hl7Segment, route: Hl7Segment, control: Hl7Segment) 
 def _map_document(segments: Sequence[Hl7Segment], found: Conversion) -> None:
     header = find_segment(segments, "TXA")
     event = segments[0].value(9, 2).upper()
+    # TXA-12 is the document's number, and TXA-13 its parent's. TXA-19 is CA if it is cancelled, and OB if obsolete. The
+    # events T05 and T06 add to the parent, T09 and T10 replace it, and T11 cancels the document.
     own = header.text(12)
     parent = header.text(13)
     time = header.time(4, 6, 7)

@@ -62,6 +62,8 @@ from node.formats.fhir.elements import values_at
 from node.formats.fhir.extensions import STATUS_CHANGED
 from node.summary_definition import SINGLE_DOSE_NAMES
 
+# ORC-1 (HL7 table 0119). Most actions have three codes: the request, the filler's own act, and the confirmation. So DC,
+# OD and DR discontinue, and RP, RU and RQ replace.
 _ORDER_CONTROLS = {
     **dict.fromkeys(("DC", "OD", "DR", "RP", "RQ", "RU"), "stopped"),
     **dict.fromkeys(("CA", "OC", "CR"), "cancelled"),
@@ -69,9 +71,12 @@ _ORDER_CONTROLS = {
 }
 _RELEASES = ("RL", "OE", "OR")
 _CHANGES = ("XO", "XX", "XR")
+# New, accepted, and the replacement of another order.
 _NEW_ORDERS = ("NW", "OK", "RO")
 _ACTIVE_CONTROLS = (*_NEW_ORDERS, *_CHANGES, *_RELEASES)
+# SC says only that the status has changed, and ORC-5 has the new one.
 _STATUS_CONTROLS = (*_ORDER_CONTROLS, *_RELEASES, "SC")
+# ORC-5 (HL7 table 0038). It counts if ORC-1 does not end or hold the order.
 _ORDER_STATUSES = {
     "CM": "completed",
     "DC": "stopped",
@@ -326,6 +331,7 @@ def _is_recent(time: Hl7Time, sent: Hl7Time) -> bool:
 
 
 def _describe_report_day(status: str, sent: Hl7Time) -> str:
+    # Summaries recognise this sentence by ``REPORT_DAY_NOTE`` in ``node.summary_definition``.
     return sent.value and f"The {_HALTS[status]} was reported on {sent.value[:10]}"
 
 
@@ -361,6 +367,8 @@ def _read_dosage(group: Sequence[Hl7Segment], control: Hl7Segment, stop: Hl7Time
         patterns = [each[0] for each in steps[0].repetitions(3)]
         is_once = _states_one_dose(patterns, steps[0].value(14)) and not (steps[0].value(5) or steps[0].text(10))
     else:
+        # The components of the type TQ, from 0: quantity, pattern, duration, start, end, priority, and condition. 11 is
+        # the total of occurrences. The duration X3 also means three times.
         old = order.repetitions(1) or control.repetitions(7) or [[""] * 6]
         schedule = [*map(_describe_old_timing, old)]
         count = old[0][0]

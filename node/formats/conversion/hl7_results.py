@@ -68,8 +68,11 @@ from node.formats.hl7v2.parser import decode_encapsulated_data
 from node.formats.text_extraction import PDF
 
 TEXT_TYPES = ("TX", "FT")
+# OBX-2 has the value's type. Beside these, ED is a file, and RP only points to one. NM and SN are numbers.
 _CODED_TYPES = ("CE", "CWE", "CNE", "CF")
 _PLAIN_TYPES = (*TEXT_TYPES, "", "ST", "NM", "SN", "ID", "IS", "DT", "DTM", "TS", "TM")
+# OBX-11 (HL7 table 0085), with the status in FHIR and the stage. U makes an earlier value final. X: no result can be
+# obtained. D: deleted. W: wrong, such as another patient's.
 _STATUSES = {
     **dict.fromkeys("IO", ("registered", ClinicalFactStatus.PRELIMINARY)),
     **dict.fromkeys("PRS", ("preliminary", ClinicalFactStatus.PRELIMINARY)),
@@ -80,6 +83,7 @@ _STATUSES = {
     "D": ("entered-in-error", ClinicalFactStatus.WITHDRAWN),
     "W": ("entered-in-error", ClinicalFactStatus.WRONG_PATIENT),
 }
+# OBR-25 (table 0123) has other meanings for two codes: some results are available, and scheduled.
 _REPORT_STATUSES = _STATUSES | {
     "A": ("partial", ClinicalFactStatus.PRELIMINARY),
     "S": ("registered", ClinicalFactStatus.PRELIMINARY),
@@ -190,6 +194,7 @@ class _OrderMapper:
         self._time = order.time(7)
         parent = order.value(26).partition("&")[0], order.value(26, 2).replace("&", "^").strip("^")
         self._parent = order.value(26, 3) or (message.organisms.get(parent, " ".join(parent)) if any(parent) else "")
+        # ``addenda.ORDER_KEY_LENGTH`` is the length of this key. Ids of stored records depend on its parts.
         self._key: tuple[str, ...] = (
             (self._number, concept_key(self._test), self._time.key, *parent) if self._number else ()
         )

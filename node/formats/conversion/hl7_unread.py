@@ -1,6 +1,10 @@
 """Keeps the text of clinical HL7 v2 segments that has no place in FHIR with its fact, as "Also sent".
 
 docs/spec/conversion.md lists all other fields, each with the reason why it is left out.
+
+Such a text is *unread*: no mapper has read it. ``keep_unread`` drops it if the fact says the same already. Otherwise it
+stays with the fact, unless it would add a label or a category, and so hide the fact from some readers. Then it becomes
+an *excerpt*, a record of its own. A prescription and a letter keep a sensitive text, and take its labels.
 """
 
 import re
@@ -102,10 +106,13 @@ _PLAIN_TEXTS = {
     *(("DG1", 4), ("IAM", 8), ("IAM", 12), ("PR1", 4), ("PRB", 17)),
     *(("SPM", 14), ("TQ1", 10), ("TQ1", 11), ("TXA", 21)),
 }
+# Fields of the type TQ. Only their condition and their text are kept.
 _OLD_TIMINGS = {("OBR", 27), ("ORC", 7), ("RXE", 1)}
+# Amounts, each with the number of the field that has its unit.
 _UNIT_FIELDS = {("RXA", 13): 14, ("RXC", 5): 6, ("RXC", 8): 9}
 _OLD_SPECIMEN = ("OBR", 15)
 """Each of its components is a coded value."""
+# The values that a mapper has converted. Any other value of these fields is kept as text.
 _CONVERTED_CODES: Mapping[tuple[str, int], Collection[str]] = {
     ("AL1", 2): ALLERGEN_TYPES,
     ("IAM", 2): ALLERGEN_TYPES,

@@ -18,8 +18,10 @@ _CODED_FIELDS = {"DG1": 3, "OBR": 31, "OBX": 3, "PV2": 3, "RXO": 20}
 """A diagnosis, an indication or a test."""
 _GENERAL_SEGMENTS = ("MSH", "PID", "PD1", "PV1", "PV2")
 _GENERAL_CHARACTERS_MAX = 10_000
+# HL7 writes two quotes for a value that is deleted. It is read as empty.
 _NULL = '""'
 _POWER = re.compile(r".*(10\^-?[0-9].*|(?<![a-z])[cdmuµ]?m\^[23](/.*)?)", re.IGNORECASE)
+# A unit's code that nobody can read: digits alone, or a code of the NCI Thesaurus.
 _OPAQUE_CODE = re.compile(r"[0-9]*|C[0-9]{4,}")
 
 

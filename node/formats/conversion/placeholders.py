@@ -5,12 +5,14 @@ import re
 from node.formats.conversion.datatypes import build_no_known_allergy, concept_key, concept_name
 from node.formats.conversion.facts import Json
 
+# The words and SNOMED CT codes for "no known allergy", each with the category that it denies. Empty means all.
 _DENIALS = {
     **dict.fromkeys(("nka", "no known allergies", "no known allergy", "716186003"), ""),
     **dict.fromkeys(("nkda", "nkma", "no known drug allergies", "no known drug allergy", "409137002"), "medication"),
     **dict.fromkeys(("nkfa", "no known food allergies", "429625007"), "food"),
 }
 _UNKNOWN = re.compile(r"((allergies|allergy status|allergien) )?(unknown|unk|n a|unbekannt|)")
+# A placeholder has a negation and a word about recording, and otherwise only fillers: "No allergies on file".
 _NEGATIONS, _RECORDING, _FILLERS = (
     frozenset(each.split())
     for each in (

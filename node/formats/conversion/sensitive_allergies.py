@@ -1,4 +1,9 @@
-"""Keeps an allergy in sight of a reader from whom the patient keeps a topic that it mentions."""
+"""Keeps an allergy in sight of a reader from whom the patient keeps a topic that it mentions.
+
+A label on the whole allergy would hide it. So the sensitive words move into an *excerpt*, a labelled record of its own.
+If the rest is still sensitive, such as an HIV medicine, the allergy stays whole, and a *stand-in* without that label
+says only that there is an allergy.
+"""
 
 from collections.abc import Iterator
 from datetime import MAXYEAR
@@ -18,6 +23,8 @@ from node.formats.fhir.elements import values_at
 UNNAMED_SUBSTANCE = "Substance not named in this entry"
 _ADVICE = "Another entry may name it. Ask the patient about allergies before you prescribe."
 _UNNAMED_REACTION = "reaction not named in this entry"
+# How the notes begin that conversion writes itself, in ``cda_entries``, ``hl7_messages``, ``datatypes`` and
+# ``cda_narrative``. Any other note counts as the sender's comment.
 _NOTES_OF_MAPPERS = ("Severity: ", "The coded ", "Copied from the text ")
 
 

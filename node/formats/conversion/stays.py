@@ -20,11 +20,13 @@ from node.formats.hl7v2.visit_events import (
     VisitEvent,
 )
 
+# PV1-2: inpatient, obstetrics, emergency, outpatient, recurring, and pre-admission. N means that there is no visit.
 _CLASSES = {"I": "IMP", "B": "IMP", "E": "EMER", "O": "AMB", "R": "AMB", "P": "PRENC"}
 _CDA_CLASSES = (*_CLASSES.values(), "ACUTE", "NONAC", "OBSENC", "SS", "HH", "VR", "FLD")
 _HOSPITAL_ADMISSION = "32485007"
 """In SNOMED CT."""
 _CLASSES_BY_NAME = {"inpatient": "IMP", "hospital admission": "IMP", "emergency": "EMER"}
+# A transfer, an update of the patient, and a cancelled transfer. They neither begin nor reopen a stay.
 _UPDATES = ("A02", "A08", "A12")
 _EVENTS = (*ARRIVALS, *PLANS, *CANCELLATIONS, *_UPDATES, *CLASS_CHANGES, DISCHARGE, CANCELLED_DISCHARGE)
 _ENCOUNTER = "componentOf/encompassingEncounter"
@@ -77,6 +79,7 @@ def map_hl7_stay(segments: Sequence[Hl7Segment]) -> ClinicalFact | None:
     if event not in _EVENTS or not visit.name or visit.code(2) == "N":
         return None
     occurred = _first_known(header.time(6, 2), segments[0].time(7))
+    # PV1-44 and PV1-45 are the admission and the discharge. PV2-8 is the expected admission.
     start = visit.time(44)
     end = Hl7Time() if event == CANCELLED_DISCHARGE else visit.time(45)
     # A stay that nothing identifies could never be ended.

@@ -2,6 +2,10 @@
 
 Each element that says who may do what is enforced, or refused by name. Other elements, such as the form that was
 signed, are not stored on the ledger, and the user is told which ones.
+
+A *provision* permits or denies something, and those within it are its exceptions. The outermost is the *root*. A
+*payload* is the content of one transaction: a grant, or an exclusion, which overrides grants. A *tag* is a label as the
+ledger has it (``elements``). One Consent may need both payloads: see "From provisions to payloads" below.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -55,6 +59,9 @@ POLICY = "urn:caretrace:consent-policy"
 _POLICY_CODES = "http://terminology.hl7.org/CodeSystem/consentpolicycodes"
 _ACT_CODES = "http://terminology.hl7.org/CodeSystem/v3-ActCode"
 _OPTED: dict[tuple[str, str], Effect] = {(_ACT_CODES, "OPTIN"): "permit", (_ACT_CODES, "OPTOUT"): "deny"}
+# The *limits* are ``uses`` and ``records`` of a grant, and these flags. With ``exclusion``, the document is only an
+# exclusion, although it has permits. With ``grant`` it is only a grant, although its root denies. ``emergency`` makes
+# it an exclusion that also holds in an emergency.
 _FLAGS = ("exclusion", "emergency", "grant")
 
 # Elements that do not affect access. Any other unread element is refused, because it might be a rule.
@@ -327,7 +334,7 @@ def _is_positive(value: object) -> bool:
 
 
 def _write_limits(payload: Grant | Exclude, *, is_whole: bool) -> list[dict[str, Any]]:
-    """Write the limits that FHIR lacks. ``is_snapshot_complete``: the document means its exclusion and its grant."""
+    """Write the limits that FHIR lacks. ``is_whole``: the document means its exclusion and its grant."""
     if isinstance(payload, Exclude):
         said = {"exclusion": permits_anything(payload.provision), "emergency": payload.emergency}
         return [{"url": f"{LIMITS}{name}", "valueBoolean": True} for name, value in said.items() if value]
@@ -514,6 +521,7 @@ def expand_implied_labels(
 PARTICIPATION_SYSTEM = "http://terminology.hl7.org/CodeSystem/v3-ParticipationType"
 RECIPIENT = "IRCP"
 RESOURCE_TYPES = "http://hl7.org/fhir/resource-types"
+# The last second of the year 9999. FHIR can write no later one.
 _LAST_S = 253_402_300_799
 _EFFECTS = ("permit", "deny")
 _ROLES = frozenset(

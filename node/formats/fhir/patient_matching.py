@@ -46,6 +46,7 @@ _PLACEHOLDER = re.compile(r"|0+|x+|9{7,}|([0-9])\1{8,}|unk|unknown|unbekannt|ask
 _SOCIAL_SECURITY = ("http://hl7.org/fhir/sid/us-ssn", "urn:oid:2.16.840.1.113883.4.1")
 _NULL_FLAVORS = ("http://terminology.hl7.org/CodeSystem/v3-NullFlavor", "urn:oid:2.16.840.1.113883.5.1008")
 
+# A Reference means ``this`` patient, ``another`` one, something that is ``no patient``, or nobody can tell.
 Verdict = Literal["this", "another", "no patient", "unknown"]
 
 
@@ -240,6 +241,7 @@ def require_subject(
     for path, reference in subject_references_of(resource):
         verdict = patient.judge(reference, contained)
         is_participant = known is not None and path in known.participants
+        # A participant may also be a practitioner or a device. A subject must be this patient.
         if verdict == "another" or (verdict != "this" and not is_participant):
             raise FhirError(
                 "fhir.other_patient", f"{kind}.{path}", f"{format_reference(reference)} is not provably this patient"

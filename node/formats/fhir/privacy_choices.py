@@ -197,6 +197,9 @@ def choice_in_consent(consent: dict[str, Any], today: date, forms: ConsentForms 
 def _read_consent(
     consent: dict[str, Any], policies: set[str], forms: ConsentForms, form: tuple[str, ...], value: str, today: date
 ) -> Reading:
+    # The first case that fits decides: it is over, about something else, or has an unknown value; then what the
+    # hospital has ``listed`` for its value; then a rejection, a refusal, and a permission. ``meaning`` is what the
+    # hospital says about the form. Only a general choice is enforced by itself. A narrower refusal is a task.
     meaning = forms.meaning_of(form)
     is_named = forms.is_named(form)
     status = consent.get("status")
@@ -311,6 +314,8 @@ def _names_of_form(segment: ConSegment, forms: ConsentForms) -> tuple[str, ...]:
 
 
 def _read_con_status(segment: ConSegment, form: tuple[str, ...], forms: ConsentForms) -> Reading | None:
+    # The first case that fits decides, and the hospital's word on the value comes first. None means that she has not
+    # chosen. The letters are those of ``_STANDARD_STATUSES``.
     status = segment.status
     meaning = forms.meaning_of(form)
     is_named = forms.is_named(form)

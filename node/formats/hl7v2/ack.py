@@ -1,4 +1,8 @@
-"""Writes the acknowledgement of a message of HL7 version 2, in the version and the mode that its sender uses."""
+"""Writes the acknowledgement of a message of HL7 version 2, in the version and the mode that its sender uses.
+
+The code in MSA-1 has two letters. The first is its level (``_level``). The second is A for a success, R for a transient
+error, and E for any other. ``fields`` are those of the message's MSH, so that MSH-n is at n - 1.
+"""
 
 import re
 from datetime import UTC, datetime
@@ -52,6 +56,7 @@ def _level(accept: str, application: str, *, is_success: bool) -> str:
 
     A sender never gets both: on one connection, it would take the second for the answer to its next message.
     """
+    # The sender wants one always (AL), never (NE), only after a success (SU), or only after an error (ER).
     wanted = ("AL", "SU" if is_success else "ER")
     if accept == "AL" or (accept in wanted and application not in wanted):
         return "C"

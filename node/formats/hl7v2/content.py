@@ -16,6 +16,7 @@ _TYPES_BY_SEGMENT: dict[bytes, tuple[str, ...]] = {
     b"RXD": ("MedicationDispense",),
     b"TXA": ("DocumentReference",),
 }
+# What a segment holds instead in one type of message.
 _TYPES_IN_KIND: dict[str, dict[bytes, tuple[str, ...]]] = {
     "ADT": {b"PV1": ("Encounter",)},
     "MDM": dict.fromkeys((b"OBR", b"OBX"), ("DocumentReference",)),

@@ -1,4 +1,9 @@
-"""Reads what a message of HL7 version 2 announces: its event, its patients and their visit."""
+"""Reads what a message of HL7 version 2 announces: its event, its patients and their visit.
+
+The feed uses this to find out whose chart a message belongs to, and whether it may be shared. So only the segments in
+``_SEGMENTS`` are parsed. ``node.formats.conversion`` reads the clinical ones. The ``salvage_`` functions read a damaged
+message, so that an opt-out or a protection in it is not lost.
+"""
 
 import re
 from collections.abc import Iterator, Sequence
@@ -18,12 +23,15 @@ from node.formats.hl7v2.segments import segments_of
 _SEGMENTS = (b"MSH", b"EVN", b"PID", b"PD1", b"PV1", b"PV2", b"MRG", b"ARV", b"CON", b"NK1")
 _TIME = re.compile(r"([0-9]{8,14})(?:\.[0-9]*)?([+-][0-9]{4})?")
 _YEARS = range(1971, 2999)
+# The protection indicators of the patient and of the visit.
 _INDICATORS = (("PD1", 12), ("PV2", 22))
 _NO_RESTRICTIONS = ("NO", "OI")
 """None, and opt in."""
 _US_SSN = "http://hl7.org/fhir/sid/us-ssn"
 _SEXES = {"F": "female", "M": "male", "O": "other"}
+# XPN-7: legal, display, maiden, birth, alias and nickname.
 _NAME_USES = {"L": "official", "D": "usual", "M": "maiden", "B": "maiden", "A": "nickname", "N": "nickname"}
+# XAD-7: home, permanent, legal, current, vacation, business and office. Then mailing, shipping and billing.
 _ADDRESS_USES = {"H": "home", "P": "home", "L": "home", "C": "temp", "V": "temp", "B": "work", "O": "work"}
 _POSTAL_ADDRESSES = ("M", "SH", "BI")
 _NO_ADDRESSES = ("BA", "BDL", "N", "F")

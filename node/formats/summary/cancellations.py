@@ -1,6 +1,8 @@
 """Finds what came with a cancelled visit or report. It stays in sight, and says so.
 
 A custodian marks the records that it derives. An EHR's own FHIR is stored as it was sent, so only its references tell.
+
+The pages have the same rules in ``node/web/pages/summary/cancellations.js``. Change both.
 """
 
 from collections.abc import Iterator, Sequence
@@ -9,6 +11,7 @@ from node.formats.fhir.extensions import VISIT_CANCELLED
 from node.formats.summary.entries import SummaryEntry
 from node.summary_definition import STOPPED_STATUSES, VISIT_CANCELLATION_NOTES
 
+# The types that a cancelled visit puts in doubt. An allergy or a result is true with or without its visit.
 _DEPENDENTS = ("Condition", "Procedure", "MedicationRequest", "MedicationStatement")
 
 

@@ -1,4 +1,11 @@
-"""Finds what other entries say against an allergy, a problem, or a denial such as "no known allergy"."""
+"""Finds what other entries say against an allergy, a problem, or a denial such as "no known allergy".
+
+A *denial* says that there is nothing. A *finding* is an entry that holds, and is no denial, no "not asked" and no past
+allergy. Two entries are about the same thing if they share a name or a specific code. A conflict only adds a warning. A
+denial, however, is set aside as soon as anything may contradict it.
+
+The pages have the same rules in ``node/web/pages/summary`` (``allergies.js``, ``denials.js``, ``problems.js``).
+"""
 
 import re
 from collections import defaultdict

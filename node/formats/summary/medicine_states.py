@@ -1,4 +1,12 @@
-"""Decides whether a medicine is current, by its list or stay. Absence from a list never invents a stop."""
+"""Decides whether a medicine is current, by its list or stay. Absence from a list never invents a stop.
+
+A medicine's *own* state comes from its status, intent and dates. A stop or a "do not give" is final. Otherwise its
+context may override that state: first the end of its stay, then a later list that lacks it, then an admission list. A
+*list* is a sender's list of medicines, of which conversion leaves the extensions ``LIST`` and ``OMITTED``. A *ward
+order* is a medicine with the category ``inpatient``. A medicine on hold is ``CURRENT``, and also a *halt*.
+
+``docs/spec/chart.md`` has the rules for readers. ``node/web/pages/summary/medicines.js`` must agree with this module.
+"""
 
 import re
 from collections.abc import Hashable, Mapping, Sequence
@@ -43,6 +51,7 @@ class MedicineState(Enum):
 class MedicationList(NamedTuple):
     """A sender's dated list, as the records that it states or omits describe it."""
 
+    # ``current``, ``discharge``, ``admission``, ``administered`` or ``prescribed``: see ``conversion.cda``.
     kind: str
     date: StatedDate
     is_complete: bool
@@ -71,6 +80,7 @@ class MedicineEntry:
         since: when it began, unless a list has confirmed it later.
         products: its codes and its whole name.
         substances: its codes, and its name and ingredients without strength and salt.
+        is_listed: a list has stated it, no later one lacks it, and it is neither over nor a ward order.
     """
 
     def __init__(
@@ -108,6 +118,7 @@ class MedicineEntry:
         self.state = self._find_state()
         is_open = self.state in (MedicineState.CURRENT, MedicineState.SINGLE, MedicineState.PLANNED)
         self.is_listed = bool(self.first_list) and not self.is_inpatient and is_open
+        # A later complete list without it would have marked it as omitted. So the sender's newest list confirms it.
         if self.first_list and self.is_listed and self.state is MedicineState.CURRENT:
             newest = lists.get(entry.sender, self.first_list)
             self.stated = self.since = max(self.first_list.date, newest.date, key=lambda each: each.first_ms)
@@ -202,6 +213,7 @@ class MedicineEntry:
     def content(self) -> Hashable:
         """What the entries of one row have in common."""
         resource = self.entry.resource
+        # Its id keeps any other entry in a row of its own.
         if self.state not in (MedicineState.CURRENT, MedicineState.FORBIDDEN) or not self.products:
             return str(resource["id"])
         has_begun = all(StatedDate.read(each, "start").first_ms <= self._now_ms for each in self._periods)

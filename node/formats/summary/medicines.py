@@ -3,6 +3,7 @@
 No sender knows all that a patient takes, and any list may be partial. So this module never ends one sender's medicine
 because of another. It keeps the medicine current, and adds a *warning* for the clinician to check, or a milder
 *remark*. ``MedicineEntry`` decides each entry's own state, and ``docs/spec/chart.md`` has the rules for readers.
+The pages compare in the same way, in ``node/web/pages/summary/medicines.js`` and ``medicine_lists.js``.
 
 * A *complete list* claims to have all medicines of its sender. A newer one that ends a stay questions every current
   medicine that it lacks, except ward orders. Any other questions only its own hospital's prescriptions.
@@ -180,10 +181,13 @@ def _find_restart(halt: MedicineEntry, same: Sequence[MedicineEntry]) -> Medicin
 
 def _halt_applies(halt: MedicineEntry, medicine: MedicineEntry) -> bool:
     """A hospital's own earlier stop is only history."""
+    # A current halt is a hold. A medicine that is on hold itself needs no warning of it.
     if halt.state is MedicineState.CURRENT:
         return medicine.status != "on-hold"
     if halt.state is MedicineState.FORBIDDEN or halt.entry.hospital != medicine.entry.hospital:
         return True
+    # What remains is a stop at the medicine's own hospital. It counts if it is certainly later, if only a list has the
+    # medicine and the stop is not certainly older, or if it has a note and may have been made later.
     is_later = medicine.since.is_before(halt.stated)
     is_after_list = medicine.first_list and not halt.first_list and not halt.stated.is_before(medicine.since)
     may_be_later = halt.notes and not halt.stopped_by.is_before(medicine.since)

@@ -1,4 +1,7 @@
-"""Counts the prescriptions that share a row, and says when a course is due to end. Neither hides a medicine."""
+"""Counts the prescriptions that share a row, and says when a course is due to end. Neither hides a medicine.
+
+The pages have the same rules in ``node/web/pages/summary/orders.js``. Change both.
+"""
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

@@ -11,6 +11,7 @@ _NO_FINDING = re.compile(NO_FINDING_PATTERN, re.IGNORECASE)
 
 def without_outdated_stays(entries: Sequence[SummaryEntry]) -> list[SummaryEntry]:
     """Omit each open stay that another record ends. After a merge, admission and discharge are in two charts."""
+    # Only a converted record has both parts of a sender, so stays that came as FHIR are never omitted.
     stays = [each for each in entries if each.is_stay and all(each.sender)]
     ends = {
         _identify_visit(each): each.end

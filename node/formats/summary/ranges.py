@@ -1,4 +1,7 @@
-"""Compares a result that its sender has not flagged with its reference range. No range or unit is guessed."""
+"""Compares a result that its sender has not flagged with its reference range. No range or unit is guessed.
+
+The result is a remark in the summary. The pages compare too, in ``node/web/pages/summary``: change both.
+"""
 
 import re
 from decimal import Decimal, InvalidOperation
@@ -9,9 +12,12 @@ from node.formats.summary.entries import Json, SummaryEntry
 
 _NUMBER = r"-?[0-9]{1,12}(?:\.[0-9]{1,12})?"
 _RANGE_IN_TEXT = re.compile(rf"(?:(?P<low>{_NUMBER}) ?(?:-|to)|(?P<sign>[<>]=?)) ?(?P<last>{_NUMBER})")
+# "4.000" may be four or four thousand, so such a range is not read.
 _MAY_BE_THOUSANDS = re.compile(r"(?<![0-9.])[1-9][0-9]{0,2}\.[0-9]{3}(?![0-9])")
+# A range with one of these words is a limit for alarms, and not the usual range.
 _NAMES_LIMIT = re.compile("critical|panic|toxi|alert|alarm|kritisch|abnormal", re.IGNORECASE)
 _USUAL_TYPES = {"normal", "therapeutic", "treatment", "recommended"}
+# HL7's flags: high or low, critically so, significantly so, abnormal, and critically abnormal.
 _FLAGS_BY_SIDE = {"Above": {"H", "HH", "HU", "A", "AA"}, "Below": {"L", "LL", "LU", "A", "AA"}}
 _FLAGS = _FLAGS_BY_SIDE["Above"] | _FLAGS_BY_SIDE["Below"]
 

@@ -1,4 +1,12 @@
-"""Finds the entries that state one fact, such as a result that came by message, in a letter, and from the EHR."""
+"""Finds the entries that state one fact, such as a result that came by message, in a letter, and from the EHR.
+
+Only a row's first entry is shown, so a merge must lose nothing. Entries are taken in the order of ``_detail``, the most
+detailed first. One joins a row if it has the same content, and if the first entry also has its flags and notes. An
+*event*, such as a result, must have the same date too. A *lasting* fact, such as an allergy, repeats at any date. Other
+types, and events without a date, never merge. ``regimen_of`` compares dosages for the rows of medicines.
+
+The pages have the same rules in ``node/web/pages/summary`` (``repeats.js``, ``dosage.js``). Change both.
+"""
 
 import re
 from collections.abc import Hashable, Iterator, Sequence
@@ -20,7 +28,9 @@ _PROVENANCE = re.compile(
 )
 _LASTING_TYPES = ("AllergyIntolerance", "Condition", "Flag")
 _EVENT_TYPES = ("Observation", "DiagnosticReport", "Procedure", "Immunization")
+# Units that only count pieces, and the empty one: "1 tablet" is the dose "1".
 _COUNTED_UNIT = re.compile(r"\{?(tab(lets?|letten?)?|tbl|cap(sules?)?)\}?|", re.IGNORECASE)
+# An instruction that is by mouth equals one without a route. C38288 is the NCI's code for oral.
 _BY_MOUTH = re.compile(r"oral( route( of administration)?)?|by mouth|po|c38288", re.IGNORECASE)
 _TRAILING_ZEROS = re.compile(r"(\.[0-9]{0,9}?)0+$")
 _DEPTH_MAX = 12
@@ -91,6 +101,7 @@ def _content_of(entry: SummaryEntry) -> Hashable:
         content.pop(name, None)
     # A letter repeats only the corrected value. A note has the earlier one too. A row has all that was also sent.
     content["extension"] = [each for each in entry.objects("extension") if each.get("url") not in (CHANGED, ALSO_SENT)]
+    # The usual values are left out, so that an entry which states them equals one which says nothing.
     content["status"] = sorted(entry.texts("status") - {"final", "corrected", "amended"})
     content["clinicalStatus"] = sorted(entry.texts("clinicalStatus.coding.code") - {"active"})
     content["verificationStatus"] = sorted(entry.texts("verificationStatus.coding.code") - {"confirmed"})

@@ -1,4 +1,9 @@
-"""Keeps the results of a report in its order. A line of a text means nothing out of its place."""
+"""Keeps the results of a report in its order. A line of a text means nothing out of its place.
+
+Some senders write a report's text, such as a culture, as one result for each *line*. Such lines must not be merged with
+equal ones from elsewhere, and a line that the reader does not get is pointed out. The pages do the same in
+``node/web/pages/summary/written_reports.js``.
+"""
 
 from collections import Counter
 from collections.abc import Hashable, Iterator, Sequence

@@ -43,6 +43,7 @@ _CUSTODIAN_WARNINGS = {
     CONTRADICTION: "Its document's text does not confirm it",
     DISPUTED_VALUE: "Its sender has reported another value too",
 }
+# In LOINC: the pregnancy status, and three ways to estimate the day of delivery.
 _PREGNANCY_CODES = frozenset({"82810-3", "11778-8", "11779-6", "11780-4"})
 
 
@@ -155,6 +156,8 @@ def _sort_problems(chart: Sequence[SummaryEntry], now_ms: int) -> dict[_IpsSecti
     for row in _build_rows(_diagnoses_in(chart), chart, now_ms):
         first = row.entries[0]
         origins = {_find_origin(each, encounters, past_visits) for each in row.entries}
+        # The first case that fits decides. An allergy, a pregnancy or a DNR order of an unknown or cancelled visit
+        # stays in the problem list.
         if is_over(first, now_ms):
             sections[_PAST_PROBLEMS].append(row)
         elif "past" in origins and "current" not in origins:
@@ -251,6 +254,9 @@ def _find_origin(
     diagnosis: SummaryEntry, encounters: Sequence[SummaryEntry], past_visits: Sequence[SummaryEntry]
 ) -> Literal["current", "past", "unknown", "cancelled"]:
     """Tell of which visit a diagnosis is, if nobody says whether it goes on: it may be a sepsis, or a diabetes.
+
+    ``past`` and ``cancelled`` describe that visit. ``unknown``: it names a visit that is not among the entries.
+    ``current``: it has a status of its own, names no visit, or its visit is not over.
 
     A visit that is hidden from the reader counts like one that was never sent, or the summary would reveal it.
     """

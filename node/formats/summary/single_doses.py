@@ -1,4 +1,7 @@
-"""Recognises an order for one dose. It says neither whether that was given, nor how long it acts."""
+"""Recognises an order for one dose. It says neither whether that was given, nor how long it acts.
+
+The pages have the same rules in ``node/web/pages/summary/single_doses.js``. Change both.
+"""
 
 from node.formats.fhir.elements import values_at
 from node.formats.summary.entries import Json, StatedDate, SummaryEntry

@@ -1,4 +1,9 @@
-"""Relates medicines by their names. That is a guess, so it may only add a warning."""
+"""Relates medicines by their names. That is a guess, so it may only add a warning.
+
+It never merges or hides a medicine. It also helps to word the remark of a row that is set aside already.
+``node/web/pages/summary/medicines.js`` has the same patterns and rules. Change both:
+``tests/node/formats/test_both_summaries.py`` compares the results.
+"""
 
 import re
 from collections.abc import Iterable
@@ -6,6 +11,8 @@ from collections.abc import Iterable
 from node.summary_definition import APPLICATION_SITES, PRODUCT_FAMILIES, SALTS
 
 _RELEASE_TIME = re.compile(r"^\d+ hr ")
+# The rest of a name, from a number after a blank, a bracket or a comma, or a digit after four letters. The last cuts
+# "ramipril5mg", but not "b12".
 _FROM_STRENGTH = re.compile(r"(\s\d|[\[(,]|(?<=[a-z]{4})\d).*", re.DOTALL)
 _SALT = re.compile(rf"(?<=\S) ({'|'.join(SALTS)})$")
 _WORD = re.compile(r"[^\W\d_]{4,}")
@@ -20,6 +27,7 @@ def substance_of(name: str) -> str:
     site = next((site for site, pattern in APPLICATION_SITES.items() if re.search(pattern, name)), "")
     parts = _RELEASE_TIME.sub("", name).split(" / ")
     substances = [_SALT.sub("", _FROM_STRENGTH.sub("", each).strip()) for each in parts]
+    # Such as "propranolol@", or "dorzolamide+timolol@eye".
     return f"{'+'.join(sorted(substances))}@{site}" if substances[0] else ""
 
 
