@@ -1,6 +1,10 @@
 """The table of all conditions that a node can report.
 
 ``scripts/docs`` generates the reference page from it, and the two alarms for conditions without one of their own.
+
+A condition's key is its *code*. A ``fault`` or a ``warning`` is its *severity*. Only the faults in ``_READINESS`` make
+a node not ready. The *subject* is what it is about. Those with the subject ``duty`` are operator alerts
+(``node.runtime.alerts``). ``report_condition`` accepts only codes of this table.
 """
 
 from dataclasses import KW_ONLY, dataclass

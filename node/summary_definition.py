@@ -64,6 +64,7 @@ SECTION_CATEGORIES = {
 LIST_SECTIONS = ("allergies", "medicines", "problems")
 """These appear even if they are empty, as the International Patient Summary requires, and have senders' narratives."""
 
+# Inpatient, acute and non-acute inpatient, emergency, observation, and short stay.
 STAY_CLASSES = {each: each for each in ("IMP", "ACUTE", "NONAC", "EMER", "OBSENC", "SS")}
 STAY_CLASSES |= {"I": "IMP", "INPATIENT": "IMP", "STATIONÄR": "IMP", "E": "EMER", "EMERGENCY": "EMER"}
 """HL7's class of an Encounter that is a stay, by the code or name that a system may write, in upper case."""
@@ -94,6 +95,7 @@ STOPPED_STATUSES = ("stopped", "cancelled", "not-taken", "declined", "not-done")
 PLANNED_STATUSES = ("draft", "intended", "preparation")
 PROPOSED_INTENTS = ("proposal", "plan", "option")
 DAYS_PER_UNIT = {"d": 1, "day": 1, "days": 1, "w": 7, "wk": 7, "week": 7, "weeks": 7}
+# A row of repeated prescriptions names so many of its orders.
 ORDERS_NAMED_MAX = 5
 WARD_ORDER_DAYS = 30
 """A ward order whose stay is unknown counts as current for so long."""
@@ -113,6 +115,7 @@ DAILY_FREQUENCIES = {
     **dict.fromkeys(("four times daily", "four times a day", "4 times daily", "4 times a day", "every 6 hours"), 4),
 }
 """Schedules in words, and their doses a day. They serve only to compare instructions."""
+# A medicine's name is compared without a last word of these.
 SALTS = (
     *("hydrochloride", "hcl", "sodium", "potassium", "calcium", "sulfate", "maleate", "tartrate", "succinate"),
     *("besylate", "mesylate", "fumarate", "citrate", "acetate", "phosphate"),
@@ -155,6 +158,7 @@ DENIAL_PATTERN = (
     r"|no (known |current |active )*(allerg(y|ies)|medications|problems)( known)?"
     r"|keine( bekannten?)?( \w*allergien?)?( bekannt)?)\.?$"
 )
+# These say that nothing is known about allergies. That is neither an allergy nor a denial.
 NOT_ASKED_CODES = ("no-allergy-info", "1631000175102")
 ALLERGY_NAME_PATTERN = (
     r"allerg(y|ies|ien?)\b|allergic (to|reaction)|anaphyla|hypersensitivity|überempfindlich|unverträglich"
@@ -162,6 +166,7 @@ ALLERGY_NAME_PATTERN = (
 ALLERGY_CODE_PATTERN = r"^(Z88|Z91\.?0|T78\.?[0-24]|T88\.?6)"
 """In ICD-10: an allergy in the history, and anaphylaxis."""
 PREGNANCY_CODE_PATTERN = "^(77386006|72892002|47200007|LA15173-0|Z3[34A]|O09)"
+# These are removed before two allergies are compared, so that "allergy to latex" is "latex".
 ALLERGEN_AFFIXES = (
     "^(allergy|intolerance|hypersensitivity|allergic reaction) (to|caused by) |^allergie gegen "
     "|[ -]?(allergy|allergie|intolerance|hypersensitivity)$"

@@ -1,6 +1,10 @@
 """A node's settings: parses and validates ``config.toml``. ``node.settings.home`` reads the file.
 
 An environment variable can override every setting except ``name``: see ``node.settings.variables``.
+
+To add a setting, give it a field with a default, and explain it in ``configs/example-config.toml``. A field's
+annotation checks its type and range. The ``_check_`` functions have the rules that involve more. In their tables each
+value is false, or else the text of the problem. The operator is told only the first problem.
 """
 
 import ipaddress
@@ -72,6 +76,7 @@ class ServiceClientSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=T
 OFFICES = ("desk", "officer")
 TOKEN_TYPES = ("at+jwt", "jwt", "jose", "")
 """The types that providers give access tokens. The empty one stands for a header without a type."""
+# The gateway sets these parameters of a login request itself, so ``gateway.parameters`` may not.
 _OWN_PARAMETERS = (
     *("response_type", "response_mode", "client_id", "redirect_uri", "scope"),
     *("state", "nonce", "code_challenge", "code_challenge_method"),

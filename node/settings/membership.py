@@ -1,4 +1,8 @@
-"""The files that make a home a member's: the genesis, its card and its appointed keys, and whether they fit."""
+"""The files that make a home a member's: the genesis, its card and its appointed keys, and whether they fit.
+
+A *card* has a hospital's name, addresses and first public keys. Node keys are *appointed* when the organisation key
+replaces them on the ledger. The home keeps a copy of the appointed public keys, so it can be checked without a ledger.
+"""
 
 from codecs import BOM_UTF8
 from collections.abc import Mapping
