@@ -1,4 +1,8 @@
-"""Lets the invented people of the demo, the pilot and the tour act at their hospitals."""
+"""Lets the invented people of the demo, the pilot and the tour act at their hospitals.
+
+A *place* is a hospital's node. ``client`` and the methods that run commands first wait for it to catch up, so that a
+person sees what another has just done elsewhere. ``node`` and ``signer`` do not wait.
+"""
 
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -64,6 +68,7 @@ class NetworkActors:
     def run(self, place: ClusterNode, *arguments: str, expect: int = Exit.OK) -> dict[str, Any]:
         """Run an operator's command at a hospital."""
         self.catch_up(place)
+        # This requires a wallet within the network's folder.
         wallet = str(self._wallet.relative_to(self.cluster.folder))
         return self.runner.run(*arguments, "--node", place.name, "--wallet", wallet, expect=expect)
 

@@ -50,7 +50,7 @@ _KILLED_S = 60.0
 # A node that has ended is noticed at once. A living one may be slow on a busy machine, and have much to catch up.
 READY_TIMEOUT_S = 180.0
 _NO_ANSWER = "it does not answer"
-# Substrings of the readiness failures that waiting cannot resolve.
+# Substrings of the readiness failures that waiting cannot resolve. ``node/runtime/readiness.py`` reports them.
 _LASTING = (
     "is not mounted",
     "takes no writes",
@@ -131,6 +131,7 @@ class Cluster:
 
     folder: Path
     network: str
+    # The founders' nodes.
     places: tuple[ClusterNode, ...]
     provider: str = ""
     """Where the OpenID provider of the hospitals with a gateway answers (HOST:PORT)."""

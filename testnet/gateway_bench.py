@@ -40,6 +40,7 @@ from testnet.machine import cpu_seconds_by_process, memory_mib, process_cpu_seco
 from testnet.population import make_signed_envelope, post_and_wait, register_member_population
 from testnet.relay import ROUND_TRIP_MS, distant_hospitals
 
+# Each case is the name of the method of ``GatewayBenchmark`` that measures it.
 Case = Literal["bulk", "large", "read", "readers", "chart", "posts", "history", "plain", "distant", "unpaged", "screen"]
 CASES: tuple[Case, ...] = get_args(Case)
 """In the order in which they run."""
@@ -394,6 +395,7 @@ class GatewayBenchmark:
             "cpu_ms": round(each_s * 1000, 2),
             "cpu_ms_of": {name: round(seconds / count * 1000, 2) for name, seconds in used.items()},
             "check_us": round(check_s * 1e6, 1),
+            # The cost in verifications of a signature. That unit depends less on the machine than a time does.
             "checks": round(each_s / check_s),
             "blocks": round(blocks / count, 3),
             "confirmed_after_s": status and round(max(0, status["time_ms"] / 1000 - ended), 2),

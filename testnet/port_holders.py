@@ -5,6 +5,7 @@ from contextlib import suppress
 from pathlib import Path
 
 _PROC = Path("/proc")
+# The state TCP_LISTEN in the kernel's tables of sockets.
 _LISTENING = "0A"
 
 

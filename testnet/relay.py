@@ -1,4 +1,11 @@
-"""The relay of a test network: a process between the nodes, which cuts and slows their connections on command."""
+"""The relay of a test network: a process between the nodes, which cuts and slows their connections on command.
+
+Each node reaches each other node through a port of the relay (``ClusterNode.reach``), so the port tells who calls whom.
+The *weather* is the faults in force. A *cable* is one connection, and a *flow* is one of its two directions.
+
+A cut closes nothing. The relay only stops reading and writing that flow, so the nodes see silence, as with a broken
+link. If they have not given up when the cut ends, the data that was held arrives.
+"""
 
 import math
 import os
@@ -200,8 +207,11 @@ class DelayedStream:
         self.receiver = receiver
         self.source = source
         self.sink = sink
+        # The sender has closed its end.
         self.is_ended = False
+        # The receiver is gone, so further data is dropped.
         self.is_deaf = False
+        # The receiver's socket is full, so the flow waits for it and not for the clock.
         self.is_blocked = False
         self.held_bytes_max = _HELD_BYTES_MAX
         self._held: deque[tuple[float, bytes]] = deque()
@@ -272,6 +282,7 @@ class RelayedConnection:
             each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         near, far = self.sockets
         self.flows = (DelayedStream(caller, called, near, far), DelayedStream(called, caller, far, near))
+        # Whether the relay has begun to connect to the called node.
         self.is_through = False
 
     def reach(self, address: tuple[str, int]) -> None:
@@ -386,6 +397,7 @@ class FaultInjectingRelay:
             return
         slow = {name: self._weather.slow[name] for name in (flow.sender, flow.receiver) if name in self._weather.slow}
         delay_s = sum(map(self._hold_up_s, slow.values()))
+        # A kilobit has 125 bytes.
         bytes_per_s = {name: 125 * each.kbit_per_s for name, each in slow.items() if each.kbit_per_s}
 
         def arrival_s(size_bytes: int) -> float:

@@ -1,4 +1,8 @@
-"""The two invented studies of the demo, the pilot and the tour. Each step of their setup can be repeated."""
+"""The two invented studies of the demo, the pilot and the tour. Each step of their setup can be repeated.
+
+Purposes are codes of the Data Use Ontology: ``GRU`` is general research, ``HMB`` is health or medical research, and
+``NPUNCU`` limits either to non-profit, non-commercial use.
+"""
 
 import csv
 import json

@@ -24,6 +24,7 @@ from testnet.votes import vote_for
 
 GENERATED_PATIENTS = 3
 _POLL_S = 0.2
+# Names of a node's metrics. One that the node does not report counts as zero, so a renamed one is not awaited.
 _BACKLOGS = (
     "inbox_waiting",
     "mempool_transactions",

@@ -54,6 +54,9 @@ class Denial(Struct):
     """A revocation or an exclusion of some resource types, until the patient undoes it."""
 
     kinds: tuple[str, ...]
+    # The patient sends the denial, gets its receipt, and sends the undoing, which then reaches the nodes. A search
+    # between ``confirmed`` and ``undo_began`` must deliver nothing. One that ends before ``began``, or begins after
+    # ``undone``, must be permitted. Any other may go either way. Infinity means that it has not happened.
     began: float
     confirmed: float = math.inf
     undo_began: float = math.inf

@@ -83,6 +83,9 @@ class PeakLoad:
         self._run_command = run_command
         self._chance = Random(1)  # noqa: S311 - each run has the same schedule
         charts = min(_CHARTS_MAX, math.ceil(seconds / 4))  # A short run must still read what it writes.
+        # South reads the *shared* charts: of the *treated*, whom both hospitals have admitted, and of the *consenting*,
+        # who also revoke and exclude. The *archived* get the backfills during the run. The *unconscious* are read by
+        # breaking the glass. The *admitted* arrive during the run, and are *staying* until their discharge.
         self._treated = [ward.new_patient() for _ in range(charts)]
         self._consenting = [ward.new_patient() for _ in range(math.ceil(charts / 3))]
         self._archived = [ward.new_patient() for _ in self._consenting]
@@ -94,6 +97,7 @@ class PeakLoad:
         self._last_written = self._shared[0]
         self._physicians: list[Physician] = []
         self._feeds = {name: MllpSender(ward.north.mllp) for name in ("adt", "oru")}
+        # Each lane is a thread. An operation without a named lane gets one of its own.
         self._lanes = defaultdict[str | int, list[_Operation]](list)
         self._own_lanes = count()
         self._stop = threading.Event()
@@ -180,6 +184,7 @@ class PeakLoad:
         self._add(due_s, feed, partial(_write, patient, list(panels), send), lane=feed)
 
     def _plan_adt(self, due_s: float) -> None:
+        # Admission, discharge, transfer and update, with their shares in percent.
         (event,) = self._chance.choices(("A01", "A03", "A02", "A08"), (15, 10 if self._staying else 0, 10, 65))
         if event == "A01":
             patient = self._ward.new_patient()

@@ -33,6 +33,7 @@ from testnet.tour.process import TOUR_PORTS, address_file
 from testnet.tour.state import WEEK, Tour
 from testnet.tour.steps import STEPS
 
+# The page and each door need a port, so a further door must raise ``TOUR_PORTS``.
 _DOORS = {"patient": PATIENT, "physician": PHYSICIAN, "visitor": VISITOR, "pharmacist": PHARMACIST}
 _ROOT = Path(__file__).resolve().parents[2]
 _WEB = "/testnet/tour/web"
@@ -185,6 +186,7 @@ class _PersonaRequest(_FileRequest):
             self._refuse(502, error.code, f"{self.server.place.name} does not answer. Start it in the tour.")
             return
         scripts = "".join(f'<script type="module" src="{_WEB}/{name}.js"></script>' for name in _DOOR_SCRIPTS)
+        # The node's page must have exactly these texts. If one is missing, its change is skipped without an error.
         changes = {
             "<html ": f'<html data-node="http://{self.server.place.http}" ',  # Requests are signed for this URL.
             'rel="manifest"': 'rel="manifest" crossorigin="use-credentials"',

@@ -188,6 +188,7 @@ def restart(actors: TourActors) -> Iterator[TourEvent]:
     yield TourEvent("started")
 
 
+# A function's name is also the step's name in ``web/plan.js``, and in the words (``tour.step.NAME``).
 STEPS: dict[str, Callable[[TourActors], Iterator[TourEvent]]] = {
     step.__name__: step
     for step in (

@@ -115,6 +115,7 @@ def request(actors: TourActors, _week: SampleWeek) -> None:
     send_and_answer_complaint(actors)
 
 
+# A function's name is also the chapter's name in the saved state, and in the words (``tour.chapter.NAME``).
 CHAPTERS: dict[str, Callable[[TourActors, SampleWeek], None]] = {
     chapter.__name__: chapter for chapter in (people, records, own_log, consent, emergency, request, study, recall)
 }

@@ -13,6 +13,7 @@ const [BUSY_MS, IDLE_MS] = [300, 2000];
 let tour = null;
 /** Why the last request has failed. */
 let trouble = '';
+// The tab beside the steps: 'network' or 'screens'.
 let stage = 'network';
 /** The newest step. It is unfolded. */
 let current = '';
@@ -22,6 +23,7 @@ let screens = {};
 const shown = new WeakSet();
 const network = document.createElement('div');
 let hasBegunWeek = false;
+// Counts the requests, so that a late response does not overwrite a newer state.
 let asked = 0;
 /** @type {ReturnType<typeof setTimeout> | undefined} */
 let timer;
