@@ -60,7 +60,7 @@ def check_name_and_birth_search(ehr: EhrClient, patient: dict[str, Any]) -> EhrS
     if not (day := str(patient.get("birthDate", ""))):
         return EhrSearchCheckResult("Patient?birthdate", None, "this patient has no birth date; try another one")
     try:
-        born, warning = search_ehr_by_birth_date(ehr, day, demographics_of([patient]).name)
+        born, warning, _ = search_ehr_by_birth_date(ehr, day, demographics_of([patient]).name)
     except EhrDownError:
         raise
     except EhrError as error:

@@ -28,10 +28,14 @@ _AS_UMLAUT = {letters: umlaut for umlaut, letters in _UMLAUTS.items()}
 
 
 class BirthDateMatches(NamedTuple):
-    """Patient resources with one birth date. ``warning`` says why somebody may be missing."""
+    """Patient resources with one birth date. ``warning`` says why somebody may be missing.
+
+    If the search ``has_failed``, a repetition may find more. A refusal would only come again.
+    """
 
     patients: list[dict[str, Any]]
     warning: str
+    has_failed: bool = False
 
 
 def search_ehr_by_birth_date(ehr: EhrClient, day: str, name: str) -> BirthDateMatches:
@@ -52,9 +56,8 @@ def search_ehr_by_birth_date(ehr: EhrClient, day: str, name: str) -> BirthDateMa
         patients = [*map(parse_resource, found.resources.values())]
     except (FhirError, ValueError, RecursionError) as error:
         return BirthDateMatches([], f"a Patient of the EHR cannot be read: {error}")
-    return BirthDateMatches(
-        [each for each in patients if not is_replaced(each) and each.get("birthDate") == day], found.warning
-    )
+    born = [each for each in patients if not is_replaced(each) and each.get("birthDate") == day]
+    return BirthDateMatches(born, found.warning, found.has_failed)
 
 
 def _search_by_name(ehr: EhrClient, query: str, name: str, before: EhrSearchResult) -> EhrSearchResult:
@@ -71,14 +74,14 @@ def _search_by_name(ehr: EhrClient, query: str, name: str, before: EhrSearchResu
     refusals = {asked[each]: result for each, result in results.items() if not isinstance(result, EhrSearchResult)}
     found = merge_search_results(
         [
-            EhrSearchResult(before.resources, ""),
+            EhrSearchResult(before.resources, "", before.has_failed),
             *(each for each in results.values() if isinstance(each, EhrSearchResult)),
         ]
     )
     # The result stands if one way had no refusal, or if the search by the date alone has worked.
     if {*asked.values()} - refusals.keys() or not before.warning:
         return found
-    return EhrSearchResult(found.resources, str(next(iter(refusals.values()), before.warning)))
+    return EhrSearchResult(found.resources, str(next(iter(refusals.values()), before.warning)), found.has_failed)
 
 
 def _search(ehr: EhrClient, query: str) -> EhrSearchResult | EhrRefusedError:

@@ -117,8 +117,9 @@ class EhrPatientDirectory:
                 with suppress(PatientIdentityError, EhrRefusedError):
                     for each in find_patient_candidates(self._ehr, [identifier]).groups():
                         self._keep(each, people)
-            is_day = person.birth_date in parse_birth_dates(person.birth_date, self._today())
-            born, warning = search_ehr_by_birth_date(self._ehr, person.birth_date, person.name) if is_day else ([], "")
+            if person.birth_date not in parse_birth_dates(person.birth_date, self._today()):
+                return True
+            born, warning, has_failed = search_ehr_by_birth_date(self._ehr, person.birth_date, person.name)
         except EhrError as error:
             log.debug("the EHR has not answered a search for another hospital's patient: %s", error.code)
             return False
@@ -127,7 +128,8 @@ class EhrPatientDirectory:
         for patient in born:
             if not is_replaced(patient) and grade_match(person, self._index.store.report_of("", patient).real).grade:
                 self._keep(EhrPerson((patient,), self._ehr.base), people)
-        return True
+        # A lasting refusal does not count: the other hospital would withhold her sensitive records for ever.
+        return not has_failed
 
     def _today(self) -> date:
         return datetime.fromtimestamp(self._context.wall_ms() / 1000, UTC).date()
@@ -138,7 +140,7 @@ class EhrPatientDirectory:
         try:
             if query.name:
                 for day in parse_birth_dates(query.birth_date, today):
-                    born, warning = search_ehr_by_birth_date(self._ehr, day, query.name)
+                    born, warning, _ = search_ehr_by_birth_date(self._ehr, day, query.name)
                     if warning:
                         is_complete = False
                         log.warning(

@@ -204,7 +204,9 @@ def test_the_test_names_what_own_searches_miss_and_a_medicine_that_cannot_be_rea
 def test_a_name_is_found_in_any_order_and_spelling(connect, server, vendor, given, family, typed):
     server.put(patient("p2", "2", family, given, "1980-01-01"))
 
-    born, doubt = search_ehr_by_birth_date(connect(VENDORS[vendor](), **VENDORS[vendor].settings), "1980-01-01", typed)
+    born, doubt, _ = search_ehr_by_birth_date(
+        connect(VENDORS[vendor](), **VENDORS[vendor].settings), "1980-01-01", typed
+    )
 
     assert ([each["id"] for each in born], doubt) == (["p2"], "")
 
@@ -212,8 +214,9 @@ def test_a_name_is_found_in_any_order_and_spelling(connect, server, vendor, give
 def test_epic_has_nobody_only_if_it_was_asked_with_the_whole_name(connect):
     epic = connect(Epic(), **Epic.settings)
 
-    assert search_ehr_by_birth_date(epic, "1951-02-09", "Nina Niemand") == ([], "")
+    assert search_ehr_by_birth_date(epic, "1951-02-09", "Nina Niemand") == ([], "", False)
     assert search_ehr_by_birth_date(epic, "1951-02-09", "Sommer") == (
         [],
         "the EHR requires the given name and the family name",
+        False,
     )
