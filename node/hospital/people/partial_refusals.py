@@ -12,6 +12,7 @@ from node.hospital.vault.table_rules import BY_MRN, Erase, Import, Merger
 from node.hospital.vault.tables import Table
 
 KEPT_MAX = 64
+"""Above this number under one MRN, the oldest done tasks are dropped. Open ones always stay."""
 TASK_READINGS = ("task", "undecided")
 UNCLEAR_ORDER = "unclear order"
 """The terms of a task about a general refusal that a permission may have followed."""
@@ -47,6 +48,12 @@ def _digest(terms: str) -> str:
     return sha256(ascii(terms).encode()).hexdigest()[:16]
 
 
+def _trimmed(tasks: list[PartialRefusal]) -> list[PartialRefusal]:
+    excess = max(len(tasks) - KEPT_MAX, 0)
+    dropped = [each for each in tasks if each.is_done][:excess]
+    return [each for each in tasks if each not in dropped]
+
+
 class PartialRefusalStore:
     """These refusals at one hospital. All methods block on the disk."""
 
@@ -72,7 +79,7 @@ class PartialRefusalStore:
                     after.append(replace(again, is_done=old.is_done))
             after += (stated[key] for key in sorted(stated))
             if after != before:
-                self._rows.put(mrn, after[-KEPT_MAX:])
+                self._rows.put(mrn, _trimmed(after))
 
     def waiting(self) -> Iterator[PartialRefusal]:
         """Yield the refusals that the desk has not dealt with."""

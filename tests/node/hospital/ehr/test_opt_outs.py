@@ -8,6 +8,7 @@ import pytest
 
 from node.hospital.ehr import worklist
 from node.hospital.ehr.fhir import directory, sync
+from node.hospital.people.partial_refusals import KEPT_MAX
 from node.hospital.vault.rows import SCHEMA
 from node.settings.config import EhrSettings
 from tests.support.mock_ehr import opt_out, outcome
@@ -437,3 +438,37 @@ async def test_naming_a_status_decides_all_its_tasks_and_keeps_the_standard_ones
     await state_in_turn(north, "106", con("HIE OPT OUT", "A"))
     assert [mrn for mrn in (*histories, "106") if is_closed(north, mrn)] == ["102", "103", "104", "106"]
     assert await south.see("901") == ["Penicillin"]
+
+
+@pytest.mark.parametrize(("status", "seen"), [(500, ["source.matching"]), (400, [])], ids=["failed", "refused"])
+@in_region
+async def test_a_search_by_birth_date_is_a_gap_if_a_later_page_fails_but_not_if_it_is_refused(
+    north, south, status, seen
+):
+    def answer(path):
+        if "second-page" in path:
+            return outcome(status, "no second page")
+        if "birthdate" in path:
+            link = {"relation": "next", "url": f"{north.ehr.base}/Patient?second-page"}
+            return 200, {}, {"resourceType": "Bundle", "type": "searchset", "link": [link]}
+        return outcome(400, "no search by this identifier") if "X123" in path else None
+
+    connect(north, south)
+    north.ehr.intercept = answer
+    assert await admit_and_read(south, "first") == seen
+
+    north.ehr.intercept = lambda _: None
+
+    assert await admit_and_read(south, "second") == ["Penicillin"]
+
+
+@in_region
+async def test_many_later_forms_displace_no_open_task(north, south):
+    connect(north, south, forms=FORMS)
+    await state_in_turn(north, "101", con("HIE OPT OUT", "Signed"))
+    for number in range(KEPT_MAX):
+        north.ehr.put(
+            opt_out("p101") | {"id": f"c{number}", "provision": {"type": "deny", "securityLabel": [{"code": "PSY"}]}}
+        )
+
+    assert (await admit_and_read(south, "first"), north.chart("101")) == (["source.matching"], None)
