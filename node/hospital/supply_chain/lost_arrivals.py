@@ -175,7 +175,7 @@ class LostArrivalWorker(SingleJobWorker):
         if dispensed is None or not self._stock_store.keys.is_own(dispensed.holder):
             return False
         with self._recipients.store.changing:
-            if self._recipients.of_unit(unit):
+            if self._recipients.of_unit(unit) or self._recipients.implant_of_unit(unit):
                 return False
             self._recipients.add(GivenItem(commitment=dispensed.patient, time_ms=dispensed.time_ms).of_unit(unit))
         return True

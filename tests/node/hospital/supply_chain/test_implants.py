@@ -416,3 +416,23 @@ def test_a_hospital_that_names_a_device_which_the_patient_never_got_is_not_belie
     hospitals.run(story)
 
     assert as_json(west.implants.listed()) == []
+
+
+def test_a_removed_implant_is_not_entered_again_when_its_block_is_compared_again(hospitals: Hospitals) -> None:
+    south = hospitals.houses["south"]
+
+    async def story() -> None:
+        await hospitals.supplied()
+        await hospitals.settled(implant(south, device(0), PIA.key))
+        await record_or_submit(TakeBack(**device(0)._asdict()), south)
+
+    hospitals.run(story)
+    before = south.recipients.stored_of_lot(GTIN, LOT)
+    south.stock_store.shipments.mark_compared(1)
+    hospitals.leave("south")
+    hospitals.come_back("south")
+    south = hospitals.houses["south"]
+
+    hospitals.run(south.lost_arrivals.step)
+
+    assert south.recipients.stored_of_lot(GTIN, LOT) == before
