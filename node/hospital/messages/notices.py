@@ -8,6 +8,7 @@ from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from typing import NamedTuple
 
 import msgspec
 from typing_extensions import override
@@ -167,6 +168,23 @@ class StudyChangeNoticeWorker(Worker[bytes]):
         return []
 
 
+def _recall_notice(gtin: str, level: int | None, details: PrivateMessageDetails, time_ms: int) -> StoredMessage:
+    subject = (gtin, details.reference, level, details.is_uncertain, *details.reasons)
+    return build_notice("recall", details, time_ms, *subject)
+
+
+class _NoticeInForce(NamedTuple):
+    gtin: str
+    notice: StoredMessage
+
+    def replaces(self, earlier: StoredMessage) -> bool:
+        """Tell whether a notice of the same lot is about this product. Its name may change, but its id has the GTIN."""
+        if earlier.details.about in (self.notice.details.about, name_for_patients(self.gtin, None)):
+            return True
+        levels = (earlier.details.level, None)
+        return any(_recall_notice(self.gtin, level, earlier.details, 0).id == earlier.id for level in levels)
+
+
 class RecallNoticeWorker(SingleJobWorker):
     """Tells each patient who got a recalled pack or device from this member. A new class or reason is a new notice."""
 
@@ -196,7 +214,7 @@ class RecallNoticeWorker(SingleJobWorker):
     async def do(self) -> bool:
         """Write the missing notices, and retract those whose recall or patient was a mistake."""
         news = await in_thread(self._list_recalls, reads_only=True)
-        in_force = defaultdict[tuple[bytes, str], set[bytes]](set)
+        in_force = defaultdict[tuple[bytes, str], list[_NoticeInForce]](list)
         for recall in news.recalls:
             for did in dict.fromkeys((*recall.patients, *recall.possibly)):
                 details = PrivateMessageDetails(
@@ -206,26 +224,30 @@ class RecallNoticeWorker(SingleJobWorker):
                     level=recall.level or 0,
                     reasons=tuple(recall.reasons or ()),
                 )
-                subject = (recall.gtin, recall.lot, recall.level, details.is_uncertain, *details.reasons)
-                notice = build_notice("recall", details, self._context.wall_ms(), *subject)
-                in_force[parse_did(did), normalise_lot(recall.lot)].add(notice.id)
+                notice = _recall_notice(recall.gtin, recall.level, details, self._context.wall_ms())
+                in_force[parse_did(did), normalise_lot(recall.lot)].append(_NoticeInForce(recall.gtin, notice))
                 await self._store.change(parse_did(did), partial(_with_recall, notice))
         for kind, patients in (("recall-undone", news.undone), ("recall-misdirected", news.misdirected)):
             for patient, lot in patients:
                 await self._store.change(patient, partial(self._retract, kind, lot, in_force[patient, lot]))
         return True
 
-    def _retract(self, kind: str, lot: str, in_force: set[bytes], messages: list[StoredMessage]) -> list[StoredMessage]:
-        """Remove the notices about a lot, except some. If none stays, tell the patient of the mistake."""
-        wrong = [each for each in messages if _is_about(each, "recall", lot) and each.id not in in_force]
+    def _retract(
+        self, kind: str, lot: str, in_force: Sequence[_NoticeInForce], messages: list[StoredMessage]
+    ) -> list[StoredMessage]:
+        """Remove the notices about a lot, except some. If a product keeps none, tell the patient of the mistake."""
+        ids = {each.notice.id for each in in_force}
+        wrong = [each for each in messages if _is_about(each, "recall", lot) and each.id not in ids]
         kept = [each for each in messages if each not in wrong]
-        if in_force or not wrong:
+        # Two products may have the same lot number.
+        mistaken = [each for each in wrong if not any(valid.replaces(each) for valid in in_force)]
+        if not mistaken:
             return kept
-        product = wrong[-1].details.about
-        batch = wrong[-1].details.reference
+        product = mistaken[-1].details.about
+        batch = mistaken[-1].details.reference
         words = _RETRACTIONS[kind].format(product, batch)
         details = PrivateMessageDetails(about=product, reference=batch, words=words)
-        return [*kept, build_notice(kind, details, self._context.wall_ms(), wrong[-1].id)]
+        return [*kept, build_notice(kind, details, self._context.wall_ms(), mistaken[-1].id)]
 
 
 def name_for_patients(gtin: str, product: Product | None) -> str:

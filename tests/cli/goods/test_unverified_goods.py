@@ -234,3 +234,16 @@ def test_a_patient_who_was_recorded_by_mistake_is_told_that_the_notice_was_not_f
 
     assert notices(network) == [("recall-misdirected", f"GTIN {GTIN}", LOT)]
     assert product(network, f"lot {OF_LOT}")["here"]["patients"] == [right]
+
+
+def test_an_undone_recall_is_retracted_although_another_product_with_that_lot_stays_recalled(network):
+    of_other = f"--gtin 00614141000012 --lot {LOT}"
+    product(network, f"dispense {TO_PIA} --serial 1")
+    product(network, f"dispense {of_other} --patient {DID} --unverified --serial 2")
+    undone = product(network, f"{RECALL} --name Valsartan --yes")["recall"]
+    product(network, f"recall --local {of_other} --reference D-18 --name Ramipril --yes")
+    assert len(notices(network)) == 2
+
+    product(network, f"undo-recall {undone}")
+
+    assert sorted(notices(network)) == [("recall", "Ramipril", LOT), ("recall-undone", "Valsartan", LOT)]
