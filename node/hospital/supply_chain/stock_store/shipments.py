@@ -1,10 +1,13 @@
 """The terms of shipments, and when they arrived."""
 
+import logging
 from collections.abc import Iterable, Iterator
 
 from caretrace.protocol.codec import encode
 from node.hospital.supply_chain.shipment_terms import LINEAGE_MAX, TERMS, EarlierShipment, ShipmentTerms
 from node.hospital.supply_chain.stock_store.file import StockFile
+
+log = logging.getLogger("caretrace.trade")
 
 
 class ShipmentStore:
@@ -27,8 +30,14 @@ class ShipmentStore:
     def without_prices(self, shipments: Iterable[bytes]) -> tuple[EarlierShipment, ...]:
         """Return the terms of earlier shipments, as the next receiver of their goods may see them."""
         known = ((shipment, self.terms_of(shipment)) for shipment in sorted(shipments))
-        found = (EarlierShipment(shipment, terms.without_price()) for shipment, terms in known if terms is not None)
-        return tuple(found)[:LINEAGE_MAX]
+        found = [EarlierShipment(shipment, terms.without_price()) for shipment, terms in known if terms is not None]
+        if len(found) > LINEAGE_MAX:
+            log.warning(
+                "a receiver gets the terms of only %d of %d earlier shipments; ship such goods in smaller parts",
+                LINEAGE_MAX,
+                len(found),
+            )
+        return tuple(found[:LINEAGE_MAX])
 
     @property
     def compared_ms(self) -> int | None:

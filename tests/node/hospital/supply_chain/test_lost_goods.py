@@ -13,6 +13,7 @@ from caretrace.operations.goods import Dispense
 from caretrace.protocol.product import lot_id
 from node.hospital.member.workers import CommittedBlock
 from node.hospital.supply_chain.lost_goods import LostStockRecovery
+from node.hospital.supply_chain.stock_store import shipments
 from node.hospital.supply_chain.stock_store.keys import HolderKeyStore
 from node.hospital.vault.inventory import DataLoss
 from node.ledger.views.index import LedgerIndex
@@ -148,3 +149,16 @@ def test_each_shipment_has_its_own_key_which_only_its_receiver_recognises(trader
 
     assert (count_regained("north"), count_regained("south")) == (100, 0)
     assert traders.houses["north"].stock_store.keys.new_key(now_s) not in keys
+
+
+def test_a_sender_is_warned_if_the_history_of_a_shipment_is_too_long_to_send(
+    traders: Traders, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(shipments, "LINEAGE_MAX", 1)
+    traders.run(lambda: traders.commission(["1", "2"]))
+    traders.run(lambda: traders.deliver("north", "south", packs(["1"]), []))
+    traders.run(lambda: traders.deliver("north", "south", packs(["2"]), []))
+
+    traders.run(lambda: traders.deliver("south", "west", packs(["1", "2"]), []))
+
+    assert "only 1 of 2 earlier shipments" in caplog.text
