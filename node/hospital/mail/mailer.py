@@ -45,7 +45,7 @@ from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import SealError, open_at_rest, seal_at_rest
 from caretrace.operations.mail import Language
 from caretrace.protocol.access import AccessServed, ReadsServed, RecordsDisclosed
-from caretrace.protocol.block import OUTCOME, Event, Outcome, single_outcomes
+from caretrace.protocol.block import OUTCOME, Event, single_events
 from caretrace.protocol.consent import ConsentRequested, ExclusionEnded
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.emergency import EmergencyOpened
@@ -405,14 +405,8 @@ def _news_in(ledger: Ledger, heights: range) -> list[tuple[int, int, NotifiableE
         (height, ledger.header(height).time_ms, news)
         for height in heights
         for outcome in filter(_TAGS.search, ledger.outcomes(height))
-        for news in filter(None, map(_news_of, _events_of(OUTCOME.decode(outcome))))
+        for news in filter(None, map(_news_of, single_events(OUTCOME.decode(outcome))))
     ]
-
-
-def _events_of(outcome: Outcome) -> tuple[Event, ...]:
-    """Return an outcome's events. A disclosure is one piece of news, so its first read stands for it."""
-    is_disclosure = any(isinstance(event, RecordsDisclosed) for event in outcome.events)
-    return single_outcomes(outcome)[0].events if is_disclosure else outcome.events
 
 
 def _news_of(event: Event) -> NotifiableEvent | None:
@@ -432,8 +426,6 @@ def _news_of(event: Event) -> NotifiableEvent | None:
             news = NotifiableEvent("exclusion", event.patient, event.delegate)
         case AccessServed():
             news = NotifiableEvent("read", event.patient, event.requester, event.access)
-        case ReadsServed() if event.reads:
-            news = NotifiableEvent("read", event.patient, event.requester, event.reads[0].access)
     return news
 
 
@@ -685,12 +677,15 @@ class MailSubscriptions:
     async def _search(self, heights: range, progress: BlockScanProgress) -> None:
         notifications = []
         now_ms = self._context.wall_ms()
+        people = self._people or set()
         entries: dict[bytes, Subscriber] = {}
         state = StateWithDisclosurePermits(self._context.ledger)
         for start in range(0, len(heights), BLOCKS_AT_ONCE):
             found = await in_thread(_news_in, self._context.ledger, heights[start : start + BLOCKS_AT_ONCE])
             for height, time_ms, news in found:
-                for person in (self._people or set()) & set(_audience(state, news, now_ms // 1000)):
+                if people.isdisjoint((news.patient, *DELEGATES.get(state, news.patient))):
+                    continue
+                for person in people & set(_audience(state, news, now_ms // 1000)):
                     entry = entries[person] = entries.get(person) or await self.show(person)
                     if entry.confirmed and height > entry.since_height and not await self._is_closed(person, news):
                         notifications.append(

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from caretrace.keys.did import encode_did
-from caretrace.protocol.access import DiscloseRecords
+from caretrace.protocol.access import DiscloseRecords, RequestReads, ServeReads
 from caretrace.protocol.consent import EndExclusion, Exclude, Provision
 from caretrace.protocol.people import AppointGuardian, Delegate, EndDelegation, SetRecovery, StartRecovery
 from caretrace.protocol.transaction import derived_id
@@ -340,3 +340,24 @@ async def test_a_dead_patient_gets_no_mail_until_the_death_is_corrected(town: To
         record_death(town.node, PIA.key, death)
         await town.mail.announce_message(PIA.key, PIA.key)
         assert [address for address, _ in await town.sent()] == addresses
+
+
+@pytest.mark.parametrize(("town", "is_disclosure"), [(RELEASED, True), (5, False)], indirect=["town"])
+async def test_a_delegate_is_told_once_of_a_reader_whose_first_record_is_hidden_from_her(
+    town: Town, is_disclosure: bool
+) -> None:
+    town.ok("identity.delegate", Delegate(DORA.key, ("read",), town.time_s + DAY_S), PIA)
+    town.grant(PIA, Provision(effect="permit", practitioners=(BEN.key,), purposes=("TREAT",)))
+    of_dora = Provision(effect="deny", categories=("laboratory",), practitioners=(DORA.key,))
+    town.ok("consent.exclude", Exclude(of_dora, False), PIA)
+    await town.subscribe(DORA, "dora@example.org")
+    records = (town.record, town.add_record("imaging"), town.add_record("note"))
+
+    if is_disclosure:
+        call = DiscloseRecords(records, "north", "TREAT")
+        assert town.do("access.disclose", call, [BEN, service("north")], "south").code == "ok"
+    else:
+        (decided,) = town.ok("access.request/2", RequestReads(records, "TREAT", None), BEN).events
+        town.ok("access.served/2", ServeReads(decided.accesses), service("north"))
+
+    assert [(to, len(lines(text))) for to, text in await town.sent()] == [("dora@example.org", 1)]
