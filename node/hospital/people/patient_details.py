@@ -95,33 +95,40 @@ class PatientDetails:
         height = self._context.ledger.head.header.height
         return {to: NameRequest(who, height, "", "", tuple(dids)) for to, dids in wanted.items()}
 
-    async def deaths(self, patients: Sequence[bytes], who: bytes) -> list[tuple[bytes, str, str]]:
-        """Return DID, hospital and day for each death that a hospital tells the clinician who treats the patient."""
+    async def deaths(self, patients: Sequence[bytes], who: bytes) -> tuple[list[tuple[bytes, str, str]], set[str]]:
+        """Return DID, hospital and day of each death that a treating clinician is told, and the silent hospitals."""
+        silent = set[str]()
         treated = await in_thread(self._treated, who, patients)
         responses = {self._context.member: await in_thread(self._own_deaths, treated)}
 
         async def ask(member: str, request: NameRequest) -> None:
-            responses[member] = await DEATHS_SERVICE.try_request(self._context.peers, member, request) or ()
+            response = await DEATHS_SERVICE.try_request(self._context.peers, member, request)
+            if response is None:
+                silent.add(member)
+            responses[member] = response or ()
 
         async with trio.open_nursery() as nursery:
             for member, request in self._requests(who, treated).items():
                 nursery.start_soon(ask, member, request)
         told = ((did, member, sanitise_text(day)) for member, response in responses.items() for did, day in response)
-        return sorted(each for each in told if each[0] in treated)
+        return sorted(each for each in told if each[0] in treated), silent
 
-    async def contacts(self, patient: bytes, who: bytes) -> list[PhoneContact]:
-        """Return whom to telephone, as all hospitals tell the clinician who treats the patient."""
+    async def contacts(self, patient: bytes, who: bytes) -> tuple[list[PhoneContact], set[str]]:
+        """Return whom to telephone, as all hospitals tell a treating clinician, and the silent hospitals."""
+        silent = set[str]()
         treated = await in_thread(self._reachable, who, [patient])
         responses = {"": await in_thread(self.own_contacts, treated)}
 
         async def ask(member: str, request: NameRequest) -> None:
             told = await CONTACTS_SERVICE.try_request(self._context.peers, member, request)
+            if told is None:
+                silent.add(member)
             responses[member] = tuple(PhoneContact(*map(sanitise_text, each)) for each in told or ())
 
         async with trio.open_nursery() as nursery:
             for member, request in self._requests(who, treated).items():
                 nursery.start_soon(ask, member, request)
-        return [*dict.fromkeys(each for member in sorted(responses) for each in responses[member])]
+        return [*dict.fromkeys(each for member in sorted(responses) for each in responses[member])], silent
 
     def own_contacts(self, patients: Iterable[bytes]) -> tuple[PhoneContact, ...]:
         """Return the telephone numbers that this hospital has for some patients. This blocks on the disk."""

@@ -20,7 +20,7 @@ async def find_demographics(services: NodeServices, user: LoggedInPerson, did: s
     if not named:
         return PatientDemographics(is_incomplete=bool(unanswered))
     match, *_ = await details.with_details(named, user.did)
-    deaths = await details.deaths(readable, user.did)
+    deaths, silent = await details.deaths(readable, user.did)
     for chart in sorted({patient, *(each for each, _, _ in deaths)}):
         await services.listing_logger.log_listing(chart, user.did)
     own = await in_thread(details.own_patient, patient, user.did)
@@ -31,4 +31,5 @@ async def find_demographics(services: NodeServices, user: LoggedInPerson, did: s
         birth_date=match.birth_date,
         sex=match.sex,
         death=max((day for _, _, day in deaths), default=None),
+        is_incomplete=bool(silent),
     )

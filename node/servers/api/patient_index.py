@@ -717,16 +717,19 @@ class PatientNameRoutes:
         context: AuthorizationContext | None = request.scope.get("asked")
         own = [each for each in dids if context is None or context.is_trusted_by(each)]
         found, silent = await self._details.names_of(own, None)
-        deaths = []
-        contacts = []
+        deaths = list[tuple[bytes, str, str]]()
+        contacts = list[PatientContact]()
         if context and self._is_own_clinician(context):
             others, silent = await self._details.names_of(
                 [each for each in dids if each not in own], context.caller.did
             )
             found += await self._details.with_details(others, context.caller.did) if wanted.details else others
-            deaths = await self._deaths(dids, context.caller.did) if wanted.details else []
+            if wanted.details:
+                deaths, unanswered = await self._deaths(dids, context.caller.did)
+                silent = sorted({*silent, *unanswered})
             if wanted.details and len(dids) == 1:
-                contacts = await self._contacts(dids[0], context.caller.did)
+                contacts, unanswered = await self._contacts(dids[0], context.caller.did)
+                silent = sorted({*silent, *unanswered})
         shown = [replace(_show_match(each), address=None, sex=(wanted.details and each.sex) or UNSET) for each in found]
         if context is None:
             shown += await self._named_by_match({*dids} - {each.did for each in found if each.did})
@@ -757,25 +760,28 @@ class PatientNameRoutes:
             matches.visit_ended = day.isoformat()
         matches.cannot_answer = not self._search.can_answer_requests(chart) or UNSET
 
-    async def _deaths(self, charts: list[bytes], clinician: bytes) -> list[tuple[bytes, str, str]]:
-        """Return the deaths in some charts. A banner asks for one chart, and also gets those of its matches."""
+    async def _deaths(self, charts: list[bytes], clinician: bytes) -> tuple[list[tuple[bytes, str, str]], set[str]]:
+        """Return the deaths in some charts, and the silent hospitals. One chart also gets those of its matches."""
         if len(charts) != 1:
             return await self._details.deaths(charts, clinician)
         (chart,) = charts
-        deaths = await self._details.deaths(await self._with_readable_matches(chart, clinician), clinician)
+        deaths, silent = await self._details.deaths(await self._with_readable_matches(chart, clinician), clinician)
         for match in sorted({did for did, _, _ in deaths} - {chart}):
             await self._services.listing_logger.log_listing(match, clinician)
-        return sorted({(chart, member, day) for _, member, day in deaths})
+        return sorted({(chart, member, day) for _, member, day in deaths}), silent
 
-    async def _contacts(self, chart: bytes, clinician: bytes) -> list[PatientContact]:
-        """Return whom to telephone, by a chart and its matches. Each chart that tells a number logs that."""
+    async def _contacts(self, chart: bytes, clinician: bytes) -> tuple[list[PatientContact], set[str]]:
+        """Return whom to telephone, by a chart and its matches, and the silent hospitals. A told number is logged."""
+        silent = set[str]()
         found = list[PatientContact]()
         for each in await self._with_readable_matches(chart, clinician):
             known = {contact.phone for contact in found}
-            if told := await self._details.contacts(each, clinician):
+            told, unanswered = await self._details.contacts(each, clinician)
+            silent |= unanswered
+            if told:
                 await self._services.listing_logger.log_listing(each, clinician)
                 found += [PatientContact(*contact) for contact in told if contact.phone not in known]
-        return found
+        return found, silent
 
     async def _with_readable_matches(self, chart: bytes, clinician: bytes) -> list[bytes]:
         finder = self._services.ehr.matches

@@ -501,6 +501,7 @@ export default {
   'banner.number': '{hospital} Nr. {number}',
   'banner.mergedNamed': 'zusammengeführt mit {name}, Patientennr. {number}',
   'banner.formerNumber': 'früher Patientennr. {number}',
+  'banner.unanswered': 'Keine Angaben zur Person kamen von: {hospitals}.',
   'banner.noDetails': 'Geschlecht und Patientennummer konnten nicht geladen werden.',
   'banner.emergency': 'Notfallzugriff bis {time}',
   'banner.breakGlass': 'Notfall: ohne Einwilligung öffnen',

@@ -501,6 +501,7 @@ export default {
   'banner.number': '{hospital} MRN {number}',
   'banner.mergedNamed': 'merged with {name}, MRN {number}',
   'banner.formerNumber': 'formerly MRN {number}',
+  'banner.unanswered': 'No details came from {hospitals}.',
   'banner.noDetails': 'Sex and MRN could not be loaded.',
   'banner.emergency': 'Emergency access until {time}',
   'banner.breakGlass': 'Emergency: open without consent',

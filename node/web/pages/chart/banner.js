@@ -35,8 +35,8 @@ export function ageWords(born, today) {
 export function details({ me, names }, patient) {
   const place = Object.assign(document.createElement('p'), { id: 'details' });
   /** @param {{ patients: Record<string, string | null>[], deaths?: { member: string, day: string | null }[], contacts?: import('../contacts.js').Contact[],
-   *   merged?: { number: string, name: string | null }[] }} answer */
-  function show({ patients: [known = {}], deaths = [], contacts = [], merged = [] }) {
+   *   merged?: { number: string, name: string | null }[], unanswered?: string[] }} answer */
+  function show({ patients: [known = {}], deaths = [], contacts = [], merged = [], unanswered = [] }) {
     const { birth_date: born, sex, number, member } = known;
     const died = deaths.map(({ member: teller, day }) => html`<strong class="died">${
       words(day ? 'banner.died' : 'banner.hasDied', { day: day && stated(day), hospital: names.hospital(teller) })}</strong> `);
@@ -44,6 +44,7 @@ export function details({ me, names }, patient) {
       !deaths.length && ageWords(born ?? '', new Date(nowS() * 1000)), sex && words(`banner.sex.${sex}`),
       number && words('banner.number', { hospital: names.hospital(member), number: mrnValue(number) }),
       ...merged.map(({ name, number: mrn }) => words(name ? 'banner.mergedNamed' : 'banner.formerNumber', { name, number: mrnValue(mrn) })),
+      unanswered.length && words('banner.unanswered', { hospitals: names.hospitals(unanswered) }),
     ].filter(Boolean).join(' · '), contacts.length ? html` <span id="contacts">· ${contactLinks(contacts)}</span>` : omitted], place);
   }
   post(me, '/v1/patient-names/show', { patients: [patient], details: true }).then(show, () => render(words('banner.noDetails'), place));

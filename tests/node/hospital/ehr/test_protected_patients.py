@@ -202,15 +202,15 @@ async def test_death_and_mrn_are_told_in_an_emergency_that_opens_the_records_but
         return match.number
 
     treat_at_south(town, did)
-    assert await town.south.patient_details.deaths([did], BEN.key) == []
+    assert (await town.south.patient_details.deaths([did], BEN.key))[0] == []
     assert await told_mrn() == ""
 
     emergency = OpenEmergency(did, "OVRER", (), (SealedWords(bytes(32), bytes(560)),))
     for who, member in ((BEN, "south"), (own_physician, "north")):
         assert town.chain.do("access.emergency", emergency, [who], member).code == "ok"
-    assert await town.south.patient_details.deaths([did], BEN.key) == (death if is_told else [])
+    assert (await town.south.patient_details.deaths([did], BEN.key))[0] == (death if is_told else [])
     assert await told_mrn() == (NUMBER if is_told else "")
-    assert await town.north.patient_details.deaths([did], own_physician.key) == death
+    assert (await town.north.patient_details.deaths([did], own_physician.key))[0] == death
 
 
 async def test_no_search_or_export_brings_a_forgotten_patient_back_but_her_next_admission_does(town):

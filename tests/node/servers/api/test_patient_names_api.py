@@ -404,7 +404,7 @@ async def test_an_emergency_gives_telephone_numbers_with_a_trace_and_only_while_
 
         chain.time_ms += 5 * 3_600_000
 
-        assert await hospitals.nodes["south"].patient_details.contacts(OTTO.key, BEN.key) == []
+        assert await hospitals.nodes["south"].patient_details.contacts(OTTO.key, BEN.key) == ([], set())
 
 
 async def test_a_death_is_told_only_to_who_treats_the_patient_until_a_file_takes_it_back(hospitals: Hospitals) -> None:
@@ -605,3 +605,17 @@ async def test_lists_show_the_hospitals_number_and_not_a_social_security_number(
         await desk.client.post("/v1/patient-numbers", params=query, json={"people": [otto]})
 
         assert await desk.find("number", **CARD) == numbers[1:]
+
+
+async def test_details_name_a_silent_hospital_although_the_name_is_known_here(hospitals: Hospitals) -> None:
+    hospitals.chain.grant(OTTO, provision(practitioners=(BEN.key,), purposes=("TREAT",)))
+    async with hospitals.desk("south") as desk:
+        await desk.file("http://south.example/mrn|7", OTTO, name=[{"family": "Weiß"}])
+
+    async def seen() -> tuple[int, list[str]]:
+        answer = await hospitals.ask(BEN, "/show", "south", patients=[did(OTTO)], details=True)
+        return len(answer["patients"]), answer["unanswered"]
+
+    assert await seen() == (1, [])
+    del hospitals.nodes["north"]
+    assert await seen() == (1, ["north"])
