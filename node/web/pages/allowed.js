@@ -111,7 +111,8 @@ async function requestCard(here, list, request) {
   const answer = (isGranted) => doing(async () => {
     say(words('app.signing'));
     const proof = await answerRequest(me, network, request, isGranted);
-    const warning = isGranted && await extendNewConsent(here, proof);
+    const promised = request.patient === here.patient ? list.account.charts : [];
+    const warning = isGranted && await extendNewConsent(here, proof, promised);
     await here.show();
     say(warning || (isGranted ? consentDone(here, 'ask.granted') : words('ask.declined')), Boolean(warning));
   });

@@ -81,7 +81,7 @@ async function grantForm(here, recipient, prefix) {
   function confirmation(draft) {
     const sign = doing(async () => {
       say(words('app.signing'));
-      const warning = await share(here, draft.consent.provision, draft.replaced);
+      const warning = await share(here, draft.consent, draft.replaced);
       await here.go('allowed', recipient);
       say(warning || consentDone(here, 'letIn.done'), Boolean(warning));
     });

@@ -63,14 +63,19 @@ export function onlyThere({ names }, { activated }, { patient }) {
  * Extend a consent that she has just granted. It is in force whatever happens here, so a failure is only a sentence.
  * @param {any} here
  * @param {any} proof of the grant
+ * @param {string[]} promised the charts that the page has shown as covered
  * @returns {Promise<string>} empty if all went well
  */
-export async function extendNewConsent(here, proof) {
+export async function extendNewConsent(here, proof, promised) {
   const granted = event(proof, 'consent.granted');
   const consent = granted && typedId(LETTERS.consent, granted.consent);
   try {
-    for (const chart of (await ownCharts(here)).activated) await copyConsents(here, chart, chart.to_copy.filter((id) => id === consent));
-    return '';
+    const { activated } = await ownCharts(here);
+    for (const chart of activated) await copyConsents(here, chart, chart.to_copy.filter((id) => id === consent));
+    // A hospital ends an activation for a moment to revoke an outdated copy. A grant that was found late has no event.
+    const reached = activated.filter((chart) => consent || !chart.to_copy.length).map(({ patient }) => patient);
+    const isExtended = promised.every((chart) => chart === here.patient || reached.includes(chart));
+    return isExtended ? '' : words('otherChart.notExtended');
   } catch {
     return words('otherChart.notExtended');
   }

@@ -6,6 +6,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from caretrace import CareTraceError, Client, Wallet
+from caretrace.client.http import Json
 from tests.support.browser import browsing
 from tests.support.fixtures.pages_in_a_browser_fixtures import check
 from tests.support.fixtures.pages_when_things_go_wrong_fixtures import sign_in
@@ -88,6 +89,15 @@ class Town:
         # East refuses with the second code for an exclusion that she has made in her first chart.
         assert {error.code for error in readings.failed.values()} <= {"consent.denied", "record.in_doubt"}
         return {name for name, record in self.records.items() if record not in readings.failed}
+
+    def await_outdated_copies(self):
+        """East revokes the copies that her own pages have left. For that moment, its chart is outside her account."""
+
+        def are_revoked():
+            own = self.network.node("north").get("/v1/patient-files/own", Json, patient=self.charts["North"])
+            return [chart["to_revoke"] for chart in own["activated"]] == [[]]
+
+        until(are_revoked)
 
     def request(self, hospital, kinds):
         scope = [f"--category={kind}" for kind in kinds]
@@ -250,6 +260,7 @@ def signed_in(tmp_path_factory):
 
 @pytest.fixture
 def pia(signed_in):
+    signed_in.town.await_outdated_copies()
     signed_in.end_everything()
     return signed_in
 
@@ -332,6 +343,7 @@ def test_a_delegates_change_warns_of_other_charts_and_her_card_shows_the_loss(pi
         phone.see("#preview", "they lose access there")
         kim.allow()
         assert pia.town.read_by_ben() == {("North", "laboratory")}
+        pia.town.await_outdated_copies()
         pia.check_promises()
 
         kim.stop()

@@ -75,6 +75,23 @@ test('a patient is sent to the hospital that has her other chart, and not to the
   assert.deepEqual(unsure.incomplete, [{ member: 'north', cause: 'unreachable', types: [] }]);
 });
 
+test('she is warned if a new consent has not reached a chart that the page has promised', async () => {
+  const { extendNewConsent } = await load('pages/own_charts.js');
+  const here = { me: { kind: 'staff', did: PIA }, patient: PIA };
+  const granted = { events: [['consent.granted', new Uint8Array(32), null, null]] };
+  function warning(ownCharts, proof, promised) {
+    globalThis.fetch = async () => Response.json(ownCharts);
+    return extendNewConsent(here, proof, promised);
+  }
+  const suspended = { charts: [{ member: 'south', status: 'unclaimed' }], activated: [] };
+  const withoutCopy = { charts: [], activated: [{ ...TWO_CHARTS.activated[0], to_copy: ['c-1'] }] };
+
+  assert.match(await warning(suspended, granted, [PIA, PIA_AT_SOUTH]), /may not cover your records at other hospitals/);
+  assert.match(await warning(withoutCopy, { events: [] }, [PIA, PIA_AT_SOUTH]), /may not cover your records at other hospitals/);
+  assert.equal(await warning(suspended, granted, [PIA]), '');
+  assert.equal(await warning(TWO_CHARTS, granted, [PIA, PIA_AT_SOUTH]), '');
+});
+
 test('a hospital that the log knows only by its id is shown by its name', async () => {
   const { staffMember } = await load('pages/looks.js');
   const nameOf = (actor) => staffMember(new Names({}, [NORTH]), { member: 'south', actor, actor_name: actor, source: 'caretrace-offices' }).name;

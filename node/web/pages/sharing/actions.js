@@ -62,15 +62,15 @@ export async function stopListed(here, { recipient }, untilMs) {
 /**
  * Grant a consent, and then end those that it replaces. In this order, an interruption locks no physician out.
  * @param {any} here
- * @param {any} provision in the form in which a node shows it
+ * @param {Rule} consent as its preview has shown it
  * @param {Rule[]} replaced
  * @returns {Promise<string>} a warning; empty if all went well
  */
-export async function share(here, provision, replaced) {
+export async function share(here, { provision, charts }, replaced) {
   const { me, network, patient } = here;
   /** @type {any} */
   const stated = { ...toSign(provision), patient: patient === me.did ? null : parseDid(patient) };
-  const warning = await extendNewConsent(here, await grant(me, network, stated));
+  const warning = await extendNewConsent(here, await grant(me, network, stated), charts);
   // The copies of an equal consent are those of the new one now.
   await revokeAll(here, replaced.flatMap((old) => (isSameProvision(old.provision, provision) ? [old.consent] : withCopies(old))));
   return warning;
