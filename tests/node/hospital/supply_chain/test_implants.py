@@ -433,6 +433,6 @@ def test_a_removed_implant_is_not_entered_again_when_its_block_is_compared_again
     hospitals.come_back("south")
     south = hospitals.houses["south"]
 
-    hospitals.run(south.lost_arrivals.step)
+    hospitals.run(lambda: until(lambda: south.stock_store.shipments.compared_ms != 1))
 
     assert south.recipients.stored_of_lot(GTIN, LOT) == before
