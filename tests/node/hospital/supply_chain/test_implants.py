@@ -1,6 +1,7 @@
 """Implants: south and west are hospitals that put devices in, north makes them, east oversees."""
 
 from collections.abc import Iterator
+from datetime import date
 from pathlib import Path
 from typing import Any
 
@@ -424,9 +425,10 @@ def test_a_removed_implant_is_not_entered_again_when_its_block_is_compared_again
     async def story() -> None:
         await hospitals.supplied()
         await hospitals.settled(implant(south, device(0), PIA.key))
-        await record_or_submit(TakeBack(**device(0)._asdict()), south)
 
     hospitals.run(story)
+    item = south.recipients.of_unit(south.stock.unit(device(0)))
+    south.implant_corrections.mark_removed(item, date(1999, 1, 1), b"")
     before = south.recipients.stored_of_lot(GTIN, LOT)
     south.stock_store.shipments.mark_compared(1)
     hospitals.leave("south")
