@@ -62,7 +62,7 @@ def result_statuses(message: bytes) -> set[str]:
 
 def has_corrected_order(message: bytes) -> bool:
     """Tell whether a whole report is corrected."""
-    return "C" in _fields(message, {b"OBR": _STATUS_FIELDS[b"OBR"]})
+    return "C" in map(str.upper, _fields(message, {b"OBR": _STATUS_FIELDS[b"OBR"]}))
 
 
 def earliest_observation_day(message: bytes) -> date | None:

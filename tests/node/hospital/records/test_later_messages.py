@@ -8,6 +8,7 @@ import pytest
 from caretrace.protocol.ids import IdKind
 from node.formats.conversion import hl7_prescriptions, hl7_unconverted
 from node.formats.hl7v2.content import reports_wrong_patient
+from node.formats.hl7v2.events import parse_hl7_event
 from node.hospital.records.conversion.converter import RecordConverter
 from node.hospital.records.conversion.order_status import OrderHistory
 from node.hospital.records.store.derivation_table import ORDER_HISTORY, DerivationTable
@@ -314,3 +315,10 @@ async def test_the_ccda_of_a_message_is_converted_once_it_is_imported_as_a_file(
     await town.ingest(summary)
 
     assert "Penicillin" in await town.search("AllergyIntolerance")
+
+
+@pytest.mark.parametrize(("status", "is_correction"), [("C", True), ("c", True), ("F", False)])
+def test_a_corrected_report_is_announced_as_a_correction_in_either_letter_case(status, is_correction):
+    order = f"OBR|1||L77|Electrolytes|||202603010900{'|' * 15}2026030112||CH|{status}"
+
+    assert parse_hl7_event(hl7_message("ORU^R01", order)).is_correction is is_correction
