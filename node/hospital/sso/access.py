@@ -215,8 +215,10 @@ class ReadPermitService:
         self._pending_requests = OrderedDict[_PermitKey, _PendingRequest]()
         # By token and permit: this login's permit for the same read. It differs if the permit is an earlier login's.
         self._of_logins = OrderedDict[tuple[str, bytes], _UsablePermit]()
+        # Requests that the ledger will refuse, and has not decided yet. They count against the quota in ``_room``.
         self._pending_refusals: list[_SentBatch] = []
         self._counting_refusals = trio.Lock()
+        # Concurrent reads wait here for each other, so that they share a block. An emergency does not wait.
         self._gathering = SubmissionBarrier()
 
     async def request_permits(
@@ -485,6 +487,7 @@ class ReadPermitService:
     ) -> None:
         """Wait for the ledger's decisions, and add them to ``permits`` and ``refused``."""
         outcome = await self._sender.wait(batch.sent)
+        # The ledger will not decide about so many at once, for example because the patient has many consents.
         if outcome.code == "access.too_many" and len(batch.wanted) > 1:
             half = len(batch.wanted) // 2
             for some in (batch.wanted[:half], batch.wanted[half:]):
@@ -578,6 +581,7 @@ class ReadPermitService:
             new = {each.record: parse_id_field(IdKind.ACCESS, each.access, "access") for each in decided.permits}
             refused = {each.record: each for each in decided.refused}
             for access, record in records.items():
+                # The earlier login has used this permit, so the refusal stands. Only an unused permit is taken over.
                 if record not in new and is_served:
                     found[access] = refused[record].error
                     continue

@@ -3,6 +3,9 @@
 This requests permits from the ledger, then keys and contents from the custodians, and stores nothing. The custodian
 checks each permit again for every read. Refusals appear in the patient's trail, except in searches, where nobody has
 asked for that record. From protocol version 6 on, a disclosure takes the place of new permits.
+
+A record is *withheld* if the ledger permits the read, and its custodian still refuses. Only the custodian knows all
+labels and days of a record. A permit ``is_new`` unless the ledger gave it for an earlier read.
 """
 
 from collections import defaultdict
@@ -65,7 +68,9 @@ class BatchRecordReader:
         self._services = services
         self._reads = reads
         self._emergencies = emergencies
+        # How many patients' charts are being read now, for all readers.
         self._reading = 0
+        # By reader and patient: see ``_turn``.
         self._counting = WeakValueDictionary[tuple[bytes, bytes], trio.Lock]()
 
     async def read(self, user: UserWithKeys, request: ReadingRequest, *, confirms: bool = False) -> BatchReadResult:
@@ -137,6 +142,7 @@ class BatchRecordReader:
                     kinds[entry.patient].update(
                         types_in_categories(load_record_classification(state, record, entry).categories, FRESH_KINDS)
                     )
+        # Asking for a chart's gaps makes its hospitals ask their EHRs. Only a reader with access may cause that.
         for patient, fresh in kinds.items():
             if (
                 fresh

@@ -1,4 +1,9 @@
-"""Confirms on the ledger what people with a login have received. Nobody waits for that, so they share blocks."""
+"""Confirms on the ledger what people with a login have received. Nobody waits for that, so they share blocks.
+
+A read has three steps on the ledger: its permit, the custodian's serving, and this confirmation by the reader.
+``TransactionOutbox`` stores each signed confirmation in a file, whose path is its job, and signs it again until it is
+committed. A *seed* is the reader's secret signing key.
+"""
 
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -65,6 +70,7 @@ class ReadConfirmationBatcher(TransactionOutbox):
         # The ledger refuses a whole transaction if one of its permits is confirmed already.
         under_way = self._under_way()
         state = self._context.state
+        # One transaction has one reader, patient, purpose and emergency.
         groups = dict[tuple[bytes, bytes, str, bytes | None], list[bytes]]()
         received = self._received
         self._received = {}

@@ -3,6 +3,10 @@
 * Every record gets a result: its key, or the reason why it has none.
 * The caller learns of each signed transaction before a holder can commit it.
 * Each attempt is a new transaction, without the records that the holder has withheld.
+
+A *disclosure* is one transaction that both requests and serves records, so a read takes one block. The reader signs it
+first. A *holder*, which is the custodian or a member with a copy, adds its signature and submits it. ``access`` calls
+this module, and has the other way to read, by permits.
 """
 
 from collections import defaultdict
@@ -108,6 +112,7 @@ class DisclosureReadOperation:
                 self.results |= answered
                 records = [record for record in records if record not in answered]
         except (ReleaseRefusedError, CustodianUnreachableError) as error:
+            # The ledger will not decide about so many records at once.
             if error.code == "access.too_many" and len(records) > 1:
                 middle = len(records) // 2
                 await self._ask_holder(holder, records[:middle])

@@ -1,4 +1,10 @@
-"""Starts break-glass access, and vouches for that of other hospitals, for users with a recent login."""
+"""Starts break-glass access, and vouches for that of other hospitals, for users with a recent login.
+
+If reviews of earlier emergencies pile up or are overdue, or one has found fault, the ledger may ask for a *second*: a
+clinician of another hospital who agrees (``emergency.second_needed``). The refusal has a short number, which the
+physician reads to that colleague. The colleague *vouches*, and the physician opens the emergency again. A ``case`` is
+an emergency's id, and ``words`` are its justification.
+"""
 
 from caretrace.answers.status import MAY_YET_OPEN
 from caretrace.keys.encryption import SealError, Words, seal_words
@@ -83,6 +89,7 @@ class BreakGlassService:
         # Each emergency must be reviewed, so a client that asks twice opens only one.
         await self._sender.wait_if_pending(self._opening.get((user.did, did)), MAY_YET_OPEN)
         for case, entry in self.active_emergencies(user.did, did):
+            # One whose review is already due is not reused.
             if self._services.wall_ms() < entry.review_by_ms:
                 return Emergency(case=IdKind.CASE.id(case), until_s=entry.until_ms // 1000)
         login = await in_thread(self._journal.record_login, user.login, self._services.wall_ms() // 1000)

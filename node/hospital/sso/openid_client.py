@@ -1,4 +1,8 @@
-"""Logs staff in at the hospital's OpenID provider: the authorization code flow with PKCE, state and nonce."""
+"""Logs staff in at the hospital's OpenID provider: the authorization code flow with PKCE, state and nonce.
+
+``node.servers.gateway.staff_pages`` uses this in the gateway, and keeps the sessions. The *pages* are the web pages for
+staff, and have their own client at the provider. An ``attempt`` is a login that has not finished.
+"""
 
 import logging
 import secrets

@@ -1,4 +1,12 @@
-"""Searches all charts of one person: the one that a request names, and those that are matched with it."""
+"""Searches all charts of one person: the one that a request names, and those that are matched with it.
+
+``PersonCharts`` finds the charts, and ``search_candidates`` lists each. This module merges their pages, and adds the
+*gaps* that concern the whole person: notes that the result may lack data. A *ground* is what permits a read: a consent,
+a treatment or an emergency.
+
+A *poll* asks only for what has changed since a time, its *bound*. It would never get older records that have become
+readable since. The gap ``reload`` tells its client to search once without the bound.
+"""
 
 from collections.abc import Sequence
 from functools import partial
@@ -46,6 +54,7 @@ async def list_records_of_matched_charts(
 
     person = PersonCharts(finder, user.did, named, partial(finder.may_read, user.did), list_chart)
     await person.list_all()
+    # The caller may list no chart. Listing the named one anyway gives the usual refusal, and logs the attempt.
     if not person.listings:
         pages = await list_search_candidates(services, user, requests)
         for request, page in zip(requests, pages, strict=True):
@@ -125,6 +134,7 @@ async def _refuse_blocked_reader(
         return policies.rights_of(user.did, chart).why_blocked
 
     causes = await in_thread(lambda: {*map(why_blocked, pages)}, reads_only=True)
+    # None: the blocks leave a ground in that chart. ``in_doubt``: only a block in a matched chart applies.
     if None in causes:
         return
     if "in_doubt" in causes:

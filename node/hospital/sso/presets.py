@@ -21,6 +21,8 @@ class ProviderPreset:
     ``advice`` says, by claim, how that provider's administrator adds it.
     """
 
+    # ``scope`` and ``parameters`` go into the pages' request for a login. ``scopes`` maps the provider's own scopes to
+    # SMART's. ``token_minutes`` is the longest lifetime that a token may have.
     scope: str
     parameters: Mapping[str, str]
     role_claims: tuple[str, ...]
@@ -31,6 +33,7 @@ class ProviderPreset:
 
 
 PRESETS: Mapping[str, ProviderPreset] = {
+    # Without a preset, the provider is a SMART server.
     "": ProviderPreset(
         scope=f"openid profile fhirUser {' '.join(PAGES_SCOPES)}",
         parameters={"aud": "{audience}", "prompt": "login", "max_age": "0"},
@@ -121,6 +124,7 @@ def staff_pages_settings(settings: GatewaySettings, ca: str) -> PagesSettings:
 
 
 def _scope(settings: GatewaySettings) -> str:
+    # This must equal the default of ``scope`` in ``node.settings.config``. It means that the operator has chosen none.
     usual = PRESETS[""].scope
     return PRESETS[settings.preset].scope if settings.scope == usual else settings.scope
 

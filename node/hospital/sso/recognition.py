@@ -51,6 +51,7 @@ class LoginRecogniser:
         self._accounts = services.login_accounts
         self._links = services.staff_links
         self._attempts: dict[bytes, _Attempt] = {}
+        # DIDs whose first login could not be stored. The next attempt must still mark their account as new.
         self._new_but_not_stored = set[bytes]()
 
     async def before_first_enrolment(self, login: VerifiedUserLogin, did: bytes) -> None:
@@ -105,6 +106,7 @@ class LoginRecogniser:
         # An account whose enrolment has failed has a key, but no DID that a patient could name.
         found = {each for each in recognised if PEOPLE.get(state, each)}
         found -= self._links.different_from(did)
+        # Two of the candidates were declared to be different people, so the node cannot tell which one this is.
         is_shared = any(self._links.different_from(each) & found for each in found)
         return [] if is_shared else sorted(found)
 

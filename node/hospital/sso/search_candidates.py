@@ -1,4 +1,14 @@
-"""Lists the records of one chart that a search has to decrypt, for a person who is logged in."""
+"""Lists the records of one chart that a search has to decrypt, for a person who is logged in.
+
+The ledger does not know what a record says. So each custodian selects and sorts its own records, and the result is the
+*candidates*, which the gateway then reads and filters (``node.servers.gateway.searches``).
+
+* A ``kind`` is a FHIR type. A search for ``DOCUMENT`` lists records of all types, because each has a DocumentReference.
+* All pages of a search show the chart at one ``height`` of the ledger. A request that names it continues a search.
+* ``unsorted`` candidates are those of a custodian that has not sorted its own. They have no place in the order yet.
+* A *gap* says that the result may lack data, such as what a hospital has not copied from its EHR.
+* A ``ListingFilter`` leaves out what the custodians would not list for this reader, and adds the gaps for that.
+"""
 
 from collections.abc import Sequence
 from functools import partial
@@ -72,6 +82,7 @@ async def list_search_candidates(
             FailureKind.INVALID, "request.invalid", f"kind must be one of {', '.join(DATES)}", field="kind"
         )
     rights = PractitionerChartRights(state, user.did, user.person, patient, services.wall_ms())
+    # No consent, treatment or emergency opens the chart. The patient's access log shows the attempt.
     if not rights.is_under_way:
         services.refused_openings.report(patient, user.did)
         if day := await in_thread(find_lapsed_visit, services, user.did, patient, reads_only=True):
@@ -173,6 +184,7 @@ async def _select_with_gaps(
     patient = first.patient
     is_whole_chart = first.kind == DOCUMENT and not first.records
     kinds = dict.fromkeys(request.kind for request in requests)
+    # ``FRESH_KINDS`` are allergies and medicines: the EHR is asked for them again when somebody reads them.
     query = SyncCoverageQuery(fresh=FRESH_KINDS if is_whole_chart else (*kinds, WITH_OPTIONAL_TYPES))
     search = services.record_search
     # Who names records by their ids knows of them already, and gets the refusal of each.
@@ -206,12 +218,14 @@ async def _select_with_gaps(
     filters = [listing.copy() for _ in requests]
     searches = zip(requests, newer or earlier, filters, strict=True)
     selections = await run_concurrently([partial(narrow, *each) for each in searches])
+    # The ledger permits the reader, but the patient's blocks or the hospitals leave them nothing.
     if any(each.is_closed for each in filters):
         services.refused_openings.report(patient, first.reader)
     return selections
 
 
 def _fhir_type_of(hit: RecordSearchHit) -> str | None:
+    # Empty: it is no FHIR resource, like another hospital's HL7 v2 message. None: its custodian has not told.
     return "" if hit.kind == CLOSED_MESSAGE else hit.kind
 
 

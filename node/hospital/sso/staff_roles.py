@@ -1,4 +1,13 @@
-"""Staff roles (``gateway.offices``): registration desk and privacy officer. The member signs for them."""
+"""Staff roles (``gateway.offices``): registration desk and privacy officer. The member signs for them.
+
+These people need no key on the ledger. Their pages send a transaction to ``POST /v1/sponsor``, and the node adds the
+hospital's own signature. So a stolen login could act as the hospital, and each signature has these guards:
+
+* The token is of the pages for staff, and the login is recent.
+* ``SIGNED_FOR`` lists the transaction's method for that role.
+* The role has a limit for 24 hours, of which one person may use about three quarters.
+* The journal has who asked before the signature leaves the node, because the ledger shows only the hospital.
+"""
 
 import hmac
 import logging

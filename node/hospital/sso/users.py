@@ -222,6 +222,7 @@ def load_staff_keys(folder: Path, encryption_secrets: Sequence[bytes]) -> list[S
 
 def staff_key_file_name(issuer: str, subject: str) -> str:
     """Return the name of the file with a person's keys."""
+    # Stored files have this name, and their encryption is bound to it. Another formula would lose everybody's keys.
     return sha256(encode((issuer, subject))).hexdigest()
 
 
@@ -237,6 +238,7 @@ PATIENCE_S = 8.0
 """How long a request may take. The gateway assumes that a node hangs if it is silent for much longer."""
 TRANSACTION_LIFETIME_S = 60
 DENIED_AGAIN_S = 600
+# The rejections that pass by themselves, each with the seconds after which the client may try again.
 _BUSY = {"mempool.full": SOON_S, "access.denied_too_often": DENIED_AGAIN_S}
 _OWED = "not yet in force; no action is needed, because this node signs it again until it is committed"
 
@@ -386,6 +388,7 @@ def require_accepted(outcome: Outcome) -> None:
 
 ENROLLED_S = 30 * 86_400
 RENEWED_S = 7 * 86_400
+# An enrolment begins this much in the past, because the ledger's clock may be behind this machine's.
 CLOCK_S = 60
 OPENED_S = 30
 """How long a user's decrypted keys are cached. Their validity is checked on the ledger at each use."""
@@ -539,6 +542,7 @@ class UserEnrolmentService:
         if not isinstance(person, Practitioner):
             return None
         code = enrolment_refusal_code(person, now_s, state)
+        # A new enrolment repairs these two. Any other code means that the hospital has ended this one.
         if code and code not in ("identity.expired", "identity.not_yet_valid"):
             file = staff_key_file_name(login.issuer, login.subject)
             log.warning(

@@ -2,6 +2,17 @@
 
 People act with the keys that the hospital keeps for them, and see what they would see over the network. Service
 clients, staff and staff roles may also use the operator's routes that name them, limited to what concerns this member.
+
+``node.servers.api.routes.Route`` defines the fields that decide. The first of these that fits a request applies:
+
+1. ``anybody``, or ``certified`` without a token: no login is needed.
+2. The request names a staff role in a header. The login must have it, and the route must list it in ``offices``.
+3. ``tokens``: any valid token is enough.
+4. A service client needs the scopes in ``programs``.
+5. A person with a role and the scopes in ``staff`` is admitted. On the socket's ``own`` routes, nobody else is.
+6. Any other person is checked by the rule in ``people``, as if they had signed the request.
+
+In the cases 2 to 5, the node's other routes show only what concerns this member.
 """
 
 from collections.abc import AsyncIterator, Collection
@@ -35,6 +46,7 @@ from node.servers.api.rule_context import Caller
 from node.servers.api.staff_access_events import StaffRoleUser
 
 LOGINS_REMEMBERED = 10_000
+# A scope for only these FHIR types opens no route that asks for the type ``record``.
 _NO_RECORDS = ("Consent", "AuditEvent")
 
 

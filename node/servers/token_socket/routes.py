@@ -483,6 +483,7 @@ class _Dispatcher:
         elif declared.name == _SPONSOR:
             await self._have_signed(scope, receive, send)
         else:
+            # ``caller`` is set if a route's rule has admitted a person. All others are limited to the member's view.
             await (self._for_people if "caller" in scope else self._for_operator)(scope, receive, send)
 
     async def _have_signed(self, scope: Scope, receive: Receive, send: Send) -> None:
