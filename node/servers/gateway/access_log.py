@@ -19,6 +19,7 @@ from node.servers.gateway.requests import FhirRequest, Json, fhir_response, info
 from node.servers.gateway.token_socket import decode_response, response_to_problem
 
 _REFUSED = "log.event_refused"
+# By the node's result for an event.
 _WORDS = {
     "taken": "the event is in the access log",
     "repeated": "the access log has this event already",
@@ -41,6 +42,7 @@ class _Bundle(msgspec.Struct):
 
 def is_audit_event_bundle(body: bytes, media_type: str) -> bool:
     """Tell whether a Bundle is for the access log. No other Bundle may be in XML."""
+    # This spares most Bundles a second parse. A zero byte means UTF-16 or UTF-32, in which the word is not found.
     if b"AuditEvent" not in body and b"\0" not in body[:4]:
         return False
     if "xml" in media_type.lower():

@@ -57,7 +57,9 @@ ALIVE_EVERY_S = 10.0
 QUIET_S = 1.0
 CLOSING_S = 5.0
 """When the gateway stops, it reads until a sender has closed or was quiet for ``QUIET_S``, and at most this long."""
+# How many reads of one connection may wait in memory for the disk. Then the gateway stops reading.
 _PIECES_MAX = 256
+# A request to the node ends at this size, or at this number of messages.
 _BATCH_BYTES = 2 << 20
 _BATCH_MESSAGES = 1000
 _LENGTH = re.compile(rb"([1-9][0-9]{0,9}) ")

@@ -305,6 +305,7 @@ def _described(kind: str, what: ResourceCapability) -> dict[str, Any]:
 # --- The interaction of a request -------------------------------------------------------------------------------------
 # Its method and path stand for one of the supported interactions.
 
+# The ``kind`` of a POST to the server's own address: a transaction or a batch.
 TRANSACTION = "Bundle"
 _VERSION = re.compile(r"fhirversion\s*=\s*\"?(\d+)", re.IGNORECASE)
 _PLACE = re.compile(r"[0-9]{1,9}")
@@ -378,6 +379,7 @@ def _methods(kind: str, rest: Sequence[str]) -> Mapping[str, RequestTarget]:
             if "update" in interactions:
                 found["PUT"] = RequestTarget(kind, "update", name)
         case [name, "_history", version] if "vread" in interactions:
+            # No record has a version 0, so a malformed one gets 404.
             found["GET"] = RequestTarget(kind, "vread", name, version=int(version) if _PLACE.fullmatch(version) else 0)
         case [name, operation] if _has_operation(kind, operation, is_of_type=False):
             found["POST"] = RequestTarget(kind, "read", name, operation.removeprefix("$"))
@@ -386,6 +388,7 @@ def _methods(kind: str, rest: Sequence[str]) -> Mapping[str, RequestTarget]:
     # HEAD for a record would be a read, which appears in the patient's trail.
     if "GET" in found and kind not in {*RECORD_TYPES, "Binary", "Medication"} - {"DocumentReference"}:
         found["HEAD"] = found["GET"]
+    # An operation that changes nothing may also be called by GET.
     if (posted := found.get("POST")) and posted.query:
         found["GET"] = posted
     return found

@@ -209,6 +209,7 @@ class ConsentHandlers:
             else []
         )
         drafts = [(await _shown(request, each))[0] for each in drafts]
+        # The statuses of signed consents that are wanted. ``is_told``: the node is asked for these.
         standing = ",".join(sorted(statuses - {_PROPOSED}))
         # Clinicians see drafts. If they ask for signed consents by status, the node refuses.
         is_told = bool(standing) and (not request.caller.is_person or "status" in dict(search.parameters))
@@ -261,6 +262,8 @@ async def _ask_patient(fhir_request: FhirRequest, patient: LocalPatient, stated:
     except ProblemError as problem:
         if problem.status not in (403, 404):
             raise
+        # The ledger refuses a clinician who has asked before. If the same request is still open, it stands for this
+        # draft.
         waiting = await fhir_request.get("/v1/requests", Json, practitioner=did, open="true")
         wanted = patient.patient, request.purpose, list(request.categories)
         for each in waiting["requests"]:

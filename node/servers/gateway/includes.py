@@ -15,6 +15,7 @@ from node.servers.gateway.requests import RECORD_ID, FhirRequest, Resource
 
 _PARTICIPANTS = "http://terminology.hl7.org/CodeSystem/provenance-participant-type"
 _RESULT = "Observation"
+# A result that was erased, or is another patient's, is left out without a gap.
 _GONE = ("record.erased", "record.misfiled")
 
 

@@ -1,4 +1,15 @@
-"""Collects the gaps in a search, and writes them into the Bundle (docs/spec/gateway.md, Incomplete results)."""
+"""Collects the gaps in a search, and writes them into the Bundle (docs/spec/gateway.md, Incomplete results).
+
+A clinician takes an empty result for "no allergies". So a search tells what it may lack, in one of three ways:
+
+* A *gap* is a warning that a hospital may have matches that the Bundle lacks. Its ``code`` is a refusal's, or
+  ``source.`` and a cause if the hospital has not copied everything from its EHR. Most gaps also remove the ``total``.
+* A *refusal* is the error that the client gets instead of the Bundle, if nothing at all was found.
+* A *note* only says what the search has never covered.
+
+What the patient has excluded is left out without any of these, because a gap would reveal it. Clients act on the codes
+and causes, so they must not change.
+"""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
@@ -24,7 +35,11 @@ RAW_MESSAGE = "record.raw_message"
 _NOT_SEARCHED = "search.not_searched"
 _ERASED = "record.erased"
 _OBJECTED = "registration.objected"
+# The hospital does not release its records to this reader. With ``record.in_doubt``, the patient may have excluded the
+# reader in a matched chart.
 _NOT_RELEASED = "record.not_released"
+# No consent covers the record, it is another patient's, it is another hospital's HL7 v2 message, or the patient has
+# objected. ``searches`` still reports some of these, if the custodian has named the record.
 _NOT_PERMITTED = ("consent.denied", "record.misfiled", RAW_MESSAGE, _OBJECTED)
 _LOST = ("record.damaged", "record.not_held")
 _CAUSES = {

@@ -50,9 +50,11 @@ ChunkSource = Callable[[], Iterator[bytes]]
 
 _MARK = re.compile(rb"(attachment-[0-9a-f]{32})")
 _DATA = re.compile(rb'"data"\s{0,64}:\s{0,64}"')
+# The longest match of ``_DATA``. So much is searched again, because a match may span two pieces.
 _DATA_BYTES_MAX = 136
 _BASE64 = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/="
 _NOT_BASE64 = bytes(set(range(256)) - set(_BASE64))
+# The longest escape in JSON: ``\uXXXX``.
 _ESCAPE_BYTES = 6
 
 
@@ -65,6 +67,8 @@ class _Outliner:
         self.has_failed = False
         self._size_bytes = 0
         self._searched = 0
+        # Where the current ``data`` value begins in the content; None outside one. ``_short`` has it until it is too
+        # long.
         self._start: int | None = None
         self._short = bytearray()
 
@@ -287,6 +291,7 @@ def _text(chunks: ChunkSource, start: int, end: int) -> Iterator[bytes]:
     for piece in chunks():
         waiting += piece[max(0, start - position) : end - position]
         position += len(piece)
+        # An escape at the end of a piece may be incomplete, so it waits for the next one.
         cut = waiting.find(b"\\", max(0, len(waiting) - _ESCAPE_BYTES)) if position < end else -1
         ready, waiting = (waiting, b"") if cut < 0 else (waiting[:cut], waiting[cut:])
         yield json.loads(b'"%s"' % ready).encode() if b"\\" in ready else ready

@@ -21,6 +21,8 @@ from node.servers.gateway.requests import (
 )
 
 _GRADE = "http://hl7.org/fhir/StructureDefinition/match-grade"
+# ``certain``: an exact match who also has one of the given MRNs. ``probable``: any other exact match. ``possible``: a
+# fuzzy one.
 _SCORES = {"certain": 1.0, "probable": 0.7, "possible": 0.4}
 _IDENTIFIERS_MAX = 16
 
@@ -50,6 +52,7 @@ async def cross_reference_patient_ids(request: FhirRequest) -> Response:
     if await _unknown_systems(request, {*systems} - {each["system"] for each in patient.resource["identifier"]}):
         raise ProblemError(403, "request.invalid", "targetSystem not found", field="targetSystem")
     matches = await find_matched_charts(request, patient.patient)
+    # The response has no place for a gap, and a partial list would look complete.
     if matches.unanswered:
         detail = f"{', '.join(matches.unanswered)} has not named the patient's other charts yet; try again"
         raise ProblemError(503, "custodian.unreachable", detail)

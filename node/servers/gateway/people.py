@@ -166,6 +166,7 @@ class PatientReferenceCache:
         try:
             return await store(msgspec.structs.replace(earlier, is_remembered=True))
         except ProblemError as problem:
+            # The node is busy or has failed. That says nothing about the cached patient.
             if problem.status >= 429:
                 raise
             # The node refuses a stamp with 412. Release 0.6.0 knows none, and answers 400.
@@ -218,6 +219,7 @@ async def _patient_with(request: FhirRequest, identifiers: Sequence[str]) -> Loc
     known = [await _by_did(request, did)] if did else []
     own = [each for each in _without_did(identifiers) if not is_resource_id(each) and not each.endswith("|")]
     known += filter(None, [await find_patient(request, number=each, beside=own[:_NUMBERS_MAX]) for each in own])
+    # A transferred patient's two charts count as one person.
     if len({each.patient for each in known} - {each.shown_did for each in known}) > 1:
         detail = f"{', '.join(identifiers)[:200]}: this hospital knows two patients by these identifiers"
         raise ProblemError(409, "patient.another", detail, field="identifier")
@@ -319,6 +321,7 @@ async def update_patient(request: FhirRequest) -> Response:
         resource = resource | {
             "identifier": [*objects_in_element(resource, "identifier"), *known.resource["identifier"][-1:]]
         }
+    # A conditional update whose MRN is linked to another DID than the one in the resource.
     is_move = bool(known and did and did != known.patient and not request.id)
     moved = _MrnMoveResult()
     # Also if the DID is right already: an earlier request may have moved the MRN, but not all of its records.
@@ -329,6 +332,7 @@ async def update_patient(request: FhirRequest) -> Response:
             if problem.code != "patient.unclaimed":
                 raise
             is_move = False  # The node matches this hospital's chart with that DID instead.
+    # The move has settled who this is, so a different name or birth date must not refuse the update now.
     if is_move or moved.moved:
         request = replace(request, headers={**request.headers, _CONFIRM: "true"})
     patient = await _identify(request, [resource], may_link=True, is_update=True)
@@ -409,6 +413,7 @@ async def _identify(
     own = _without_did(identifiers)
     if not identifiers:
         raise ProblemError(422, "patient.unknown", "the Patient has no identifier", field="identifier")
+    # Whether this request stores MRNs. Otherwise the patient is only looked up, and her demographics are compared.
     is_linked = may_link and bool(own) and bool(did or any(map(merge_links_of, people)))
     by_id = [await find_patient(request, id=name) for each in people for name in sorted(merged_ids(each))]
     dids = {each.patient for each in by_id if each} | {

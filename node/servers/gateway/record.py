@@ -212,6 +212,7 @@ def _identifier_in(query: Sequence[tuple[str, str]], status: int, field: str) ->
 
 UNCLEAR = "record.unclear"
 COMMIT_S = 30.0
+# One request to the node waits this long for the commit. They are repeated for ``COMMIT_S``.
 _COMMIT_WAIT_S = 5
 
 _HOW_TO_BE_PERMITTED = (
@@ -223,6 +224,7 @@ _HOW_TO_ANSWER = (
     "nothing was stored. If it is one of these records, send it by PUT {kind}/r-…; "
     "if it is a record of its own, send it again with the header X-CareTrace-New: true"
 )
+# By the node's ``answer``.
 _RESULTS = {
     "different": "is a new record",
     "moved": "was moved here from another patient's chart",
@@ -754,6 +756,7 @@ async def _check_groups(
         return
     for group in groups:
         # The node decides about a very large resource only when it stores it.
+        # Each dry run names one ambiguous entry, so it is repeated until none is left.
         while len(group) > 1 or _size_bytes(drafts[group[0].position]) <= _bytes_max(request):
             try:
                 await _upload_group(request, group, drafts, references, is_dry=True)

@@ -224,9 +224,11 @@ MEMBER_URN = "urn:caretrace:member:"
 """With a member's name, the system of identifiers that are references of that hospital's software."""
 RECORD_ID = re.compile(f"{IdKind.RECORD.prefix}{DIGIT}{{52}}")
 
+# A record's address at any hospital's gateway. Its id is the same everywhere, so only type and id are kept.
 _AT_GATEWAY = re.compile(rf"(?:.*/)?([A-Z][A-Za-z]+)/({RECORD_ID.pattern})(?:/_history/\d+)?")
 _OF_SOURCE = re.compile(rf"/?Binary/(?!{RECORD_ID.pattern}).+")
 """An attachment's address that is relative to its sender's server."""
+# The elements of FHIR's type Reference.
 _OF_REFERENCE = frozenset({"id", "extension", "reference", "type", "identifier", "display", "_reference", "_display"})
 
 
@@ -551,6 +553,7 @@ def token_search_filter(wanted: str, *paths: str) -> Filter:
     def is_wanted(resource: Resource) -> bool:
         tokens = [each for path in paths for value in values_at(resource, path) for each in _said(value)]
         return any(
+            # A wanted system of None accepts any, and so does an empty code.
             (system is None or found_system in (None, system)) and code in ("", found_code)
             for system, code in alternatives
             for found_system, found_code in tokens
@@ -623,6 +626,7 @@ class FhirRequest:
         text = sha256(
             write_json([self.base, self.caller.token_id, self.now_ms, self.id, self.search.parameters, name])
         ).hexdigest()
+        # The digits 8 and a are the version and the variant of a custom UUID (RFC 9562).
         return f"{text[:8]}-{text[8:12]}-8{text[13:16]}-a{text[17:20]}-{text[20:32]}"
 
     async def get(self, path: str, form: type[T], **query: object) -> T:

@@ -101,6 +101,7 @@ _UNSTATED_NOTES = {
     "verification-status": "search.no_verification_status",
 }
 """The parameters whose element senders often leave out, each with the code of the note that says so."""
+# A search with one of these parameters also finds records that were entered in error.
 _ASK_FOR_WITHDRAWN = (*_STATUSES, "_id", "identifier")
 _IN_LETTERS = ("category", "date", "identifier", "type")
 """The parameters that are compared with a letter's own elements."""
@@ -168,6 +169,7 @@ async def find_search_page(
             await scan.run(result, None, None)
         else:
             await scan.run(result, after, search.length)
+    # Only then has this request seen every match, and knows the total.
     is_whole = wants_all or not (after or result.next_rank)
     if (names := search.any_of("_id")) and not search.get("_sort"):
         result.matches = [((names.index(each["id"]), rank[1]), each) for rank, each in result.matches]
@@ -322,6 +324,7 @@ class ChartSearchScan:
         wanted = [
             each.record
             for each in candidates
+            # A list reads only letters. A search for one type reads all that may be of that type.
             if (each.record in letters and (may_count or not each.is_counted) if is_list else each.record not in others)
         ]
         are_counted = any(each.is_counted for each in candidates)
@@ -343,6 +346,7 @@ class ChartSearchScan:
                     request, entry, self._patient, resource or opened.headers.get(candidate.record)
                 )
                 listed["status"] = candidate.status or listed["status"]
+                # A letter that was not read lacks its own title and type, and the tag says so.
                 is_closed = candidate.record in letters and (problem is not None or candidate.record not in wanted)
                 resource = tag_as_subsetted(listed) if is_closed else listed
             elif resource:

@@ -177,6 +177,7 @@ class StaffPagesMiddleware(Authenticator):
         """Return the page of ``caretrace web``, marked with the address at which people log in."""
         page = await trio.Path(FOLDER / "staff.html").read_text("utf-8")
         origins = " ".join(without_default_port(each.lower().rstrip("/")) for each in client.pages.launch_origins)
+        # ``node/web/pages`` reads these: ``app.js``, ``launch.js`` and ``staff/session.js``.
         attributes = f'data-login="{client.pages.url}/login" data-launch-origins="{origins}"'
         if client.pages.launch_user_claim:
             attributes += " data-reuses-login"

@@ -26,7 +26,9 @@ from node.servers.gateway.requests import (
 _EVENTS = "/fhir/AuditEvent"
 _WAIT_S = 2.0
 """How long to look for matching entries before an empty page is returned."""
+# A total with such a filter reads every page. After this time, the search is refused.
 _COUNT_S = 8.0
+# The search parameters that the gateway applies itself, each with its element in an AuditEvent.
 _TOKENS = {
     "action": ("action",),
     "outcome": ("outcome",),

@@ -71,9 +71,11 @@ SECTION_TEXTS_MAX = 24
 """How many of the newest texts of all other sections are read."""
 _SAFETY_TYPES = ("AllergyIntolerance", "Flag", "MedicationRequest", "MedicationStatement", "Condition")
 _STAY = "Encounter"
+# Of these, only the newest ``RESULTS_MAX`` are read.
 _CUT_TYPES = ("Observation", "DiagnosticReport", _STAY)
 _IPS_PROFILES = [f"http://hl7.org/fhir/uv/ips/StructureDefinition/{each}-uv-ips" for each in ("Composition", "Bundle")]
 _ALERT_NAMES = {"Flag": "alerts", "Consent": "advance directives", "ServiceRequest": "orders that limit treatment"}
+# LOINC's "Annotation comment", for the section "Missing information".
 _COMMENT_SECTION = "48767-8"
 _DOCUMENT_TYPES = (DOCUMENT, "Composition")
 _MakeScan = Callable[[FhirRecordReader, FhirRequest, LocalPatient, dict[str, str]], ChartSearchScan]
@@ -289,8 +291,10 @@ class _MixedScan(ChartSearchScan):
         }
         newest = [each for each in candidates if entries[each.record].newest == each.record]
         current = [each for each in newest if each.status != "superseded" and self._is_wanted(each.kind)]
+        # The only ``status`` that is left here is ``entered-in-error``.
         withdrawn = [each for each in current if each.status or entries[each.record].entered_in_error]
         current = [each for each in current if each not in withdrawn]
+        # A ``kind`` of None is unknown until the record is read. Other files are listed without being read.
         wanted = [each.record for each in current if each.kind is None or each.kind in {*self._kinds, *_DOCUMENT_TYPES}]
         are_counted = any(each.is_counted for each in current)
         opened = await self._reading.read_resources(

@@ -1,4 +1,8 @@
-"""Tells a client that polls that a resource is withdrawn, without its content, which may be another patient's."""
+"""Tells a client that polls that a resource is withdrawn, without its content, which may be another patient's.
+
+Such a client keeps copies, and would go on showing one that merely stops appearing. The *stub* must be valid R4, or the
+client would reject it. So each element that R4 requires gets a value that says nothing.
+"""
 
 from node.formats.fhir.elements import type_definition_of
 from node.servers.gateway.capabilities import patient_element_of
@@ -19,6 +23,7 @@ def build_withdrawal_stub(kind: str, record: str, meta: Json, patient: Json) -> 
         "meta": {name: meta[name] for name in ("versionId", "lastUpdated")},
         patient_element_of(kind): patient,
     }
+    # These types have no ``status``. The table names the code system of their ``verificationStatus``.
     if kind in _VERIFICATIONS:
         system = f"http://terminology.hl7.org/CodeSystem/{_VERIFICATIONS[kind]}"
         stub["verificationStatus"] = {"coding": [{"system": system, "code": _WITHDRAWN}]}
