@@ -211,6 +211,7 @@ class ReadRequestListRoutes:
 
 WAIT_S = 20.0
 METHOD = "access.request/2"
+# By the code of a custodian's refusal. Any other code gets 403.
 _STATUSES = {
     "access.not_found": 404,
     "custodian.no_trace": 502,

@@ -261,6 +261,7 @@ class AccessLogIngestRoutes:
     def _take(self, name: str, events: Sequence[LocatedEvent], *, is_atomic: bool = False) -> AuditEventIngester:
         """Store events. If they are atomic and one is refused, none is stored."""
         now_ms = self._services.wall_ms
+        # A trial that stores nothing. It finds the refusals of an atomic delivery, and otherwise gets no events.
         intake = AuditEventIngester(name, lambda accesses: [False] * len(accesses), now_ms)
         intake.ingest(events if is_atomic else ())
         if intake.report.refused:
@@ -595,6 +596,7 @@ class AccessHistoryRoutes:
                 for patient in who.ids:
                     for member in {self._member} if self._viewer(request, who, patient) else self._members(patient):
                         nursery.start_soon(ask, member, patient)
+            # A client that proves a trail itself leaves it out: ``linked`` omits the first DID's, and ``none`` all.
             for did in {"all": dids, "linked": dids[1:], "none": []}[trails]:
                 viewer = delegate if is_withheld else self._viewer(request, who, did)
                 parts.append(await self._trail(viewer, parse_did(did), query))
@@ -603,6 +605,7 @@ class AccessHistoryRoutes:
             # The silent hospital may be the one that knows her matches. The ledger knows those that she has activated.
             matches.update(await find_activated_charts(self._services, Person(chart=first)))
         state = self._ledger.state
+        # Add the log and the trail of each match. Only the matches found so far may add further charts.
         direct = {*map(encode_did, matches)}
         while unlisted := {*map(encode_did, matches)} - {*dids}:
             did = min(unlisted)
@@ -620,8 +623,11 @@ class AccessHistoryRoutes:
                 parts.append(await self._unverified(request, who, did, query, is_for_export=trails == "linked"))
         entries, following = _merged(parts, limit)
         self._add_names(entries)
+        # The caller has no pass and is no delegate, so other hospitals have not named her matches.
         is_auditor = not (who.passes or who.is_delegate or is_withheld)
+        # ``before=0`` asks for no entries, only for what the history covers.
         more_charts_at = await self._hospital_with_more_charts(dids) if dids and is_auditor and not before else ""
+        # The first page of a period also names a study's exports that may have included her.
         is_covered = with_possible and period.from_ms > 0 and not is_withheld
         seen = [did for did in dids if is_covered and self._viewer(request, who, did) is None]
         possible = await in_thread(self._possible_exports, seen, period, reads_only=True) if seen else []
@@ -834,6 +840,7 @@ class AccessHistoryRoutes:
             return about, _EntryPage([])
         if found.period:
             about.since, about.until = map(format_time_ms, found.period)
+        # ``no-log``: the member's systems have sent no entry about anybody. ``no-number``: it knows no MRN of this DID.
         if not found.period:
             about.state = "no-log"
         elif found.knows_number:
@@ -974,6 +981,7 @@ def _merged(pages: list[_EntryPage], limit: int) -> tuple[list[_AccessEvent], in
     """
     entries = sorted((each for page in pages for each in page.entries), key=lambda each: each[0], reverse=True)
     ends = [min(time_ms for time_ms, _ in page.entries) for page in pages if page.has_more]
+    # Where a part that has more ends, or the time of entry number ``limit``: whichever is newer.
     end_ms = max([*ends, *(time_ms for time_ms, _ in entries[limit - 1 : limit])], default=0)
     shown = [entry for time_ms, entry in entries if time_ms >= end_ms]
     return shown, end_ms if ends or len(shown) < len(entries) else None

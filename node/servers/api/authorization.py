@@ -694,6 +694,8 @@ def enforce_view_policy(view: MemberFilterPolicy, request: Request, viewer: Ledg
         ProblemError: they name something that does not concern the viewer. The error is the same if it does not exist.
     """
     given: dict[str, str] = {**request.query_params, **request.path_params}
+    # A request about the member's own people or objects needs no filter. Without a subject, the route's default
+    # decides.
     if view.kind == "filtered":
         subject = {name: given[name] for name in view.subject if given.get(name)}
         is_own = all(_is_own(viewer, state, *each) for each in subject.items())

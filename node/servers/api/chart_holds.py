@@ -1,4 +1,11 @@
-"""The routes that freeze a patient's chart, and that list and correct its possible duplicates."""
+"""The routes that freeze a patient's chart, and that list and correct its possible duplicates.
+
+A *freeze* blocks all reads of a chart at every member, for example after an impostor has *claimed* it: has got a key
+for a chart that had none. It is a signed hold that members send to each other, off the ledger.
+
+A *possible match* is a chart that may be the same person's. Its exclusions apply to this chart too, until somebody
+*separates* the two. Their link then has the grade ``distinct``. In names, a ``file`` is a chart.
+"""
 
 import logging
 
@@ -101,6 +108,7 @@ class ChartHoldRoutes:
         right = require_patient_did(services, body.patient) if body.patient else None
         mrn = await in_thread(services.patient_search.names.qualify_mrn, sanitise_text(body.number))
         wrong, moved_to = await in_thread(self._wrongly_claimed, mrn, right)
+        # The freeze comes first, so that the wrong person loses access even if the registration fails.
         await self._chart_holds.freeze(wrong, build_change_attribution(services, request, body.by, body.reason))
         try:
             right = moved_to or right or await services.registrar.register_in_place_of(wrong)
@@ -119,6 +127,7 @@ class ChartHoldRoutes:
         if owner is None:
             raise ProblemError(404, "patient.unknown", "this hospital has no patient with this MRN", field="number")
         is_target = owner == right or (right is None and is_unclaimed_patient(state, owner))
+        # A repeated request: the MRN has already left a claimed chart, which is frozen.
         if is_target and moves and CLAIMS.get(state, moves[-1].source) and self._chart_holds.freezes(moves[-1].source):
             return moves[-1].source, owner
         if owner == right or CLAIMS.get(state, owner) is None:

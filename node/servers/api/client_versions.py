@@ -1,4 +1,7 @@
-"""Reads from a request which protocol version its client supports."""
+"""Reads from a request which protocol version its client supports.
+
+The node counts the writes of outdated clients, so that its operator knows whom a protocol upgrade would affect.
+"""
 
 from hashlib import sha256
 

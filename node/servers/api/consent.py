@@ -245,6 +245,7 @@ class ConsentRoutes:
             shown = predict_access_decision(
                 *question, *about, action=body.action, facts=known, is_for_patient=is_for_patient
             )
+        # The consents may permit what the record's holder still refuses. The caller must not be promised that read.
         code = ""
         if shown.decision == "permit" and await self._is_closed_to(question[1], raw):
             code = "consent.denied"

@@ -77,9 +77,11 @@ class ResponseLogger:
         Raises:
             VaultError: they cannot be stored, and the response must not be sent.
         """
+        # The transaction is in the patient's trail already.
         if route.name in ON_LEDGER_IF_CHANGED and _has_transaction(response_body):
             return
         parameters: dict[str, object] = {**request.query_params, **request.path_params}
+        # ``ids_in`` finds DIDs under any name, so this adds the patients of the named records.
         parameters["owners"] = [*self._patients_of_records(route, request)]
         if not (may_name_patients(response_body) or any(ids_in(parameters))):
             return

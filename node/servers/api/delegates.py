@@ -1,4 +1,14 @@
-"""Applies ``node.ledger.views.delegates`` to the caller of a route that shows a patient's data."""
+"""Applies ``node.ledger.views.delegates`` to the caller of a route that shows a patient's data.
+
+A *delegate* acts for a patient, as a parent or a relative does. Two things can hide data from one:
+
+* The patient's exclusions, which are on the ledger. ``caller_if_restricted_delegate`` knows only these. Use it for
+  consents and research.
+* A hospital's limits for guardians, such as on a teenager's private records (``closed``). Only hospitals know them, so
+  ``caller_as_restricted_delegate`` is async, and knows both. Use it for all that names records.
+
+A route filters its response where it can, and otherwise refuses it. Nothing is hidden from the operator here.
+"""
 
 from dataclasses import replace
 from functools import partial
@@ -20,6 +30,7 @@ from node.ledger.views.trail import LedgerViewer
 from node.servers.api.authorization import caller_did, viewer_of, visibility_filter
 from node.servers.api.responses import ProblemError, hint_for_code, message_for_code
 
+# As a limit: all records of a chart.
 _ALL = 1 << 40
 
 

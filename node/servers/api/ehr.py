@@ -1,4 +1,8 @@
-"""The operator's routes for the EHR connector: its status, its problems, single charts, and Bulk Data exports."""
+"""The operator's routes for the EHR connector: its status, its problems, single charts, and Bulk Data exports.
+
+A ``file`` is a chart, and to ``pull`` it is to synchronise it from the EHR. A *problem* is an entry of the EHR that was
+not ingested. An ``UNCLEAR`` one waits until the operator says whether it is a new record, or a version of which one.
+"""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -206,6 +210,7 @@ class EhrRoutes:
 
     async def _separate(self, patient: bytes, typed_text: str) -> None:
         system = self._ehr.system
+        # ``Patient/ID`` is stored like an MRN without a system.
         mrn = f"|{typed_text}" if NAME.fullmatch(typed_text) else f"{system}|{typed_text.removeprefix(f'{system}|')}"
         if await self._ehr.pulls.mrns_of(patient) == (mrn,):
             detail = f"{typed_text} is the chart's only MRN"
@@ -261,6 +266,7 @@ class EhrRoutes:
     async def _number(self, patient: bytes | None) -> str | None:
         numbers = await self._ehr.pulls.mrns_of(patient) if patient else ()
         if patient and len(numbers) > 1:
+            # Put the MRN of the last synchronisation at the end, if the chart still has it. The last one is shown.
             numbers = (*numbers, *{(await self._ehr.progress.copies(patient)).number} & {*numbers})
         return Mrn.parse(numbers[-1]).value if numbers else None
 

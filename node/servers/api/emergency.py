@@ -1,4 +1,8 @@
-"""The routes about emergencies (break-glass access): who opened them, their justification, and pending reviews."""
+"""The routes about emergencies (break-glass access): who opened them, their justification, and pending reviews.
+
+A ``case`` is an emergency. The ledger may refuse one until a clinician of a second hospital agrees. The *number* of
+that refusal is the start of its transaction's id. The physician reads it to the colleague, who looks it up here.
+"""
 
 import re
 from functools import partial
@@ -91,6 +95,7 @@ class EmergencyRoutes:
             entry = MEMBERS.get(self._ledger.state, member or self._custodian.member)
             if entry is None:
                 raise not_found_error("member", "member.unknown")
+            # The ledger lists a member's emergencies under this key.
             subject = entry.organisation_key
         state = self._ledger.state
         time_ms = self._ledger.head.header.time_ms

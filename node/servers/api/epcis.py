@@ -1,4 +1,9 @@
-"""The routes of GS1 EPCIS 2.0: partners' systems capture and query events as the standard says (section 12)."""
+"""The routes of GS1 EPCIS 2.0: partners' systems capture and query events as the standard says (section 12).
+
+To *capture* is to hand in events, which the node turns into transactions. A document is captured in the background, as
+a *job* that its sender polls. The errors have the types and statuses that the standard prescribes, so routes return
+them instead of raising ``ProblemError``.
+"""
 
 from typing import Annotated, TypeVar
 from urllib.parse import quote, urlencode

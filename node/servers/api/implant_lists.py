@@ -1,4 +1,11 @@
-"""The routes with which nurses, pharmacists and the operator see a patient's implants, and correct them."""
+"""The routes with which nurses, pharmacists and the operator see a patient's implants, and correct them.
+
+An *entry* (``GivenItem``) says who got a device, so that a recall finds her. Only this hospital stores it. An entry is
+*unnamed*, with an empty ``patient``, if the hospital may not record her name with it. A recall then only counts it.
+
+Staff need no consent for these lists, but the patient's exclusions hide entries from them. ``implant_pages`` uses the
+same functions, so that neither set of routes reveals what the other hides.
+"""
 
 from fastapi import Request
 from msgspec.structs import replace
@@ -71,6 +78,7 @@ def _is_hidden(services: NodeServices, patient: bytes, reader: bytes) -> bool:
         return False
     related = policies.related_charts_of(patient)
     charts = {*services.supply_chain.recipients.charts_of(patient), *related.linked, *related.possible}
+    # If some of her charts are not known, neither are their denials.
     return related.has_lost_charts or any(
         hides_devices(context.state, chart, reader, context.now_s()) for chart in charts
     )
@@ -130,6 +138,7 @@ class ImplantListRoutes:
         if item is None:
             raise SupplyChainError("product.entry_changed", "this patient's list has no such entry", "entry")
         other = self._chart(change.to)
+        # Undoing a move to another patient changes her list too, so she also gets the log entry.
         if change.action == "undo":
             successor = await in_thread(self._trade.recipients.store.successor_of, item, reads_only=True)
             other = successor.patient if successor and not successor.is_cancelled else b""

@@ -1,4 +1,9 @@
-"""The routes with which a nurse records an implant, and with which its patient sees it."""
+"""The routes with which a nurse records an implant, and with which its patient sees it.
+
+An ``answer`` is the code of a verdict (docs/spec/gs1.md). ``not-covered`` means that the ledger cannot verify the
+device, and ``cannot-say`` that this node may have missed a recall. ``implant_lists`` explains entries, and who sees
+them.
+"""
 
 from dataclasses import replace
 from itertools import compress
@@ -77,6 +82,7 @@ class ImplantRecordingRoutes:
             if lot or serial:
                 return await self._verdict(PackLabel(text, lot or None, serial or None, expiry or None).normalised())
             read, fault = await self._barcodes.read(text)
+            # Missing separators change no character. After any other fault, the numbers are a guess.
             if fault not in (None, "scan.separators"):
                 raise SupplyChainError(str(fault), "the scanner has changed the barcode", "text")
             return await self._verdict(PackLabel(read["01"], read.get("10"), read.get("21"), read.get("17")))
@@ -85,7 +91,9 @@ class ImplantRecordingRoutes:
 
     async def _verdict(self, label: PackLabel) -> DeviceVerdict:
         entries = await in_thread(self._entries, label, reads_only=True)
+        # ``WARD`` is no real ward: it gets what was dispensed without a patient's code.
         on_wards = [each for each in entries if each.ward not in ("", WARD)]
+        # The hospital's own register comes before the ledger, which only knows that a device has left the stock.
         if label.serial and entries and entries[0].is_implant:
             answer = "implanted"
         elif on_wards:
@@ -239,6 +247,7 @@ class PatientImplantRoutes:
         store = self._services.messaging.store
         charts = [did, *(await find_activated_charts(self._services, Person(chart=did)) if reader == did else ())]
         is_shown = [await store.shows_notices(reader, chart) for chart in charts]
+        # If her own chart is withheld, so are those that she has activated.
         shown = [*compress(charts, is_shown)] if is_shown[0] else []
         return PatientImplants(
             hospital=self._trade.member,

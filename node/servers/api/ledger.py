@@ -174,6 +174,7 @@ class TransactionRoutes:
         if len(envelopes) >= BULK_MIN and (busy := self._services.runtime.refusal_of_bulk(envelopes)):
             raise rejection_to_problem(busy)
         for envelope in envelopes:
+            # This search for the method's name spares other envelopes the decoding.
             if _ERASURE in envelope:
                 await self._refuse_closed_erasure(envelope)
         results = await self._services.submit(envelopes)

@@ -1,6 +1,12 @@
 """Checks what a hospital signs about guardians, delegates, claims and lost keys against the patient's age and death.
 
 The ledger knows neither, so only the hospital's own node can.
+
+``POST /v1/sponsor`` asks here before it adds the member's signature. The hospital refuses:
+
+* to appoint a guardian alone beyond a child's 18th birthday, unless the desk has seen a legal ground;
+* to recover the key, or hand over the chart, of a patient who has died;
+* to end a delegate whom a living patient has chosen herself, or that delegate's consents.
 """
 
 from datetime import UTC, datetime
@@ -38,6 +44,7 @@ def life_event_refusal_code(
     """Return the code of the reason why the member must not sign a transaction; empty if it may. This blocks."""
     payload = transaction.arguments
     if isinstance(payload, AppointGuardian) and len(transaction.body.signers) == 1:
+        # This end marks a chart that its own patient has activated by letter, so no real guardian may have it.
         if payload.until_s == ACTIVATION_END_S:
             return "guardian.reserved_end"
         known = index.store.names.by_did(payload.patient)
@@ -60,6 +67,7 @@ def _outlasts_childhood(birth_date: str, now_s: int, until_s: int) -> bool:
     def is_adult(time_s: int) -> bool:
         return age_on(datetime.fromtimestamp(time_s, UTC).date(), birth_date, at_most=False) >= ADULT_AGE
 
+    # Two days allow for any time zone. The century keeps a distant end within the range of dates.
     return bool(birth_date) and not is_adult(now_s) and is_adult(min(until_s - 2 * _DAY_S, now_s + _CENTURY_S))
 
 

@@ -5,6 +5,14 @@
 3. The ``Authenticator`` identifies the caller, and checks that the declaration admits them.
 4. If the response may tell about patients, it holds it until their entries in the access log are on disk.
 5. It writes refusals and staff actions to the security log.
+
+The steps and the routes share these keys of the ASGI ``scope``, besides those that ``Authenticator.admit`` names:
+
+* ``declared``: the route. If it is already there, an outer middleware has admitted the request.
+* ``at_entrance``: the authenticator is still deciding.
+* ``problem``: the code of the error in the response.
+* ``change``: how the request changes who controls a chart, for the security log.
+* ``only_for``: the member for which the response was filtered.
 """
 
 from abc import ABC, abstractmethod

@@ -1,4 +1,12 @@
-"""Finds the patients whom a request or a response names. They are taken from the JSON, so a route cannot forget one."""
+"""Finds the patients whom a request or a response names. They are taken from the JSON, so a route cannot forget one.
+
+``daily_access_events`` and ``staff_access_events`` give each of them an entry in the access log. So a miss is an access
+that she never sees, and a false hit is an entry about an access that did not happen. Nothing is permitted or refused by
+this.
+
+A DID is found anywhere. An MRN has the form ``SYSTEM|VALUE``, which other texts can have too. So it counts only in
+``_NUMBER_FIELDS``: **add any new field for MRNs there**.
+"""
 
 import re
 from collections.abc import Container, Iterable, Iterator
@@ -22,6 +30,7 @@ def may_name_patients(response_body: bytes) -> bool:
 
 def decoded_response(response_body: bytes) -> object:
     """Return the JSON of a response. A receipt is not JSON: its caller has seen the transaction's id before."""
+    # Any other response gives None, so the patients in it get no entry.
     return msgspec.json.decode(response_body) if response_body[:1] in (b"{", b"[") else None
 
 
@@ -53,6 +62,7 @@ def patients_among(ids: Iterable[str], services: NodeServices) -> set[str]:
             continue
         # Users' text may only look like a DID.
         with suppress(DidError):
+            # The DID and the entry of the person who has this key. It may be a later key than the one in her DID.
             speaker = load_key_owner(state, parse_did(text))
             if speaker and isinstance(speaker[1], Patient):
                 found.add(encode_did(speaker[0]))

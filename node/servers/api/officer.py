@@ -439,6 +439,7 @@ class PrivacyOfficerRoutes:
             made = self._case_lists.seen(self._seen_list(officer, asked.list_id)[2])
         else:
             # A period such as "the last 7 days" moves with the clock.
+            # The cache's key therefore has the request's own bounds. Each review of a pending list makes a new list.
             closed = sum(bool(each.review and each.review.scope.is_pending) for each in self._reviews.all())
             made = self._case_lists.current((asked.from_ms, asked.until_ms, scope.seal, closed), scope)
         scope = made.scope
@@ -446,6 +447,7 @@ class PrivacyOfficerRoutes:
         services = made.services
         tally = made.tally
         still_open = [each for each in cases if any(access_event.id not in judged for access_event in each.accesses)]
+        # The open cases first, and each case once.
         shown = [*{each.id: each for each in (*still_open, *cases)}.values()]
         if asked.case and not (shown := [each for each in shown if each.id == asked.case.strip().lower()]):
             raise ProblemError(
@@ -572,6 +574,7 @@ class PrivacyOfficerRoutes:
         self, act: str, scope: AnomalyReviewScope, is_wanted: Callable[[AssessedAccess], bool], names: Collection[str]
     ) -> tuple[dict[str, AssessedAccess], dict[str, OpenPrivacyCase]]:
         """Return the wanted access events of a list, and the privacy cases in ``names`` with all their events."""
+        # The officer has seen a list of single accesses. The only other ``act`` is ``cases``.
         if act == "unusual":
             return {
                 each.id: each for each in self._inquiry.unusual(scope, AnomalySearchCounts()) if is_wanted(each)
@@ -594,6 +597,7 @@ class PrivacyOfficerRoutes:
         }:
             reviews = (each.review for each in self._reviews.all() if each.review)
             settled = {access_event for review in reviews for access_event, _, _ in review.findings}
+            # Own accesses that nobody has judged yet, and those that this review would judge.
             if open_events := (own - settled) | own.intersection(judged):
                 detail = f"you cannot review your own access; the list has one by {officer.name}: {min(open_events)}"
                 hint = "ask a deputy to sign a review with a verdict on it"
@@ -653,6 +657,7 @@ class PrivacyOfficerRoutes:
         accounts = self._chosen(asked)
         scope = self._scope(asked)
         now_ms = self._services.wall_ms()
+        # The client's clock may be five minutes ahead.
         if asked.noticed_ms > now_ms + 300_000:
             raise ProblemError(400, "breach.future", "the breach's discovery time is in the future", field="noticed_ms")
         self._reviews.record_activity(

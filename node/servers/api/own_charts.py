@@ -1,4 +1,9 @@
-"""The routes by which a patient learns of her other charts, and adds them to her account."""
+"""The routes by which a patient learns of her other charts, and adds them to her account.
+
+Her *account* is the chart for which she has a key. Other hospitals may have *unclaimed* charts of her, which have none.
+She *activates* one with a code that its hospital posts to her, and can then act for it. Her consents do not cover it by
+themselves, so the response says which ones her client must copy to it, and which copies it must revoke.
+"""
 
 from contextlib import suppress
 
@@ -71,9 +76,11 @@ class OwnChartRoutes:
         matches = {each: await services.ehr.matches.of_activated_chart(each, account) for each in activated}
         same = [*person.same, *(each for found in matches.values() for each in found or ())]
         state = services.ledger.state
+        # A later line overrides an earlier one. ``OwnChart`` defines the statuses.
         statuses = dict.fromkeys(person.auditable, "emptied")
         statuses |= {each: "unclaimed" if is_unclaimed_patient(state, each) else "claimed" for each in same}
         statuses |= dict.fromkeys(person.linked, "linked")
+        # She learns a chart's DID only if she may see its trail, or has linked it herself.
         named = {each: encode_did(each) for each in (*person.auditable, *person.linked)}
         return OwnCharts(
             charts=[

@@ -40,6 +40,7 @@ def _refuse_form_upload(request: Request) -> None:
 
 
 def _refuse_lost_restriction(name: str, known: Collection[str]) -> None:
+    # A dry run counts on every route: to ignore it would carry out what the caller only wanted to try.
     for meant in (_DRY_RUN, *_RESTRICTIONS.intersection(known)):
         if _stem(name) == _stem(meant):
             hint = f"write `{meant}`" if meant in known else "/openapi.json says whether its body can ask for a dry run"

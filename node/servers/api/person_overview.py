@@ -1,4 +1,8 @@
-"""Joins the overviews of a person's matched charts into one response, for the pages of a practitioner."""
+"""Joins the overviews of a person's matched charts into one response, for the pages of a practitioner.
+
+The request names one chart, and hospitals may have *matched* it with others. Each needs its own permission. One that
+the caller may not list is *closed*, and has no ``overview``. Only this hospital's own staff get matches.
+"""
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -56,6 +60,7 @@ async def show_person_overview(
     if not shows_matches:
         return response
     for chart, overview in person.listings.items():
+        # The gap that says "she has another chart" goes if this response has that chart.
         overview.incomplete = person.without_followed(chart, overview.incomplete or ()) or UNSET
     own = person.listings.get(named)
     if own and any(gap.cause == "possible_match" for gap in own.incomplete or ()):

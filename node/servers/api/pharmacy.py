@@ -93,6 +93,7 @@ log = logging.getLogger("caretrace.trade")
 
 WAYS_MAX = 5
 RECALL_BYTES_MAX = 4 << 20
+# Valid barcodes that name no pack: a product number alone, or one of another standard than GS1.
 _OTHER_CODES = frozenset(("scan.gtin_only", "scan.hibc", "scan.ifa", "scan.isbt"))
 
 
@@ -152,6 +153,7 @@ class DispensingRoutes:
         """
         try:
             read, fault = await translate_supply_chain_errors(self._barcodes.read(text))
+            # Missing separators change no character, and Caps Lock cannot change a text without letters.
             is_guessed = fault not in (None, "scan.separators") or not (sure or text.upper() == text.lower())
             named = CounterPack(
                 gtin=read["01"], serial=read.get("21"), lot=read.get("10"), expiry=read.get("17"), handover=handover
@@ -166,6 +168,7 @@ class DispensingRoutes:
         """Return the pack with this serial number or handover; None if only its lot is known."""
         if named.serial is not None:
             return Pack(named.gtin, named.serial, named.lot, named.expiry)
+        # ``_name_of`` writes a handover as SERIES.NUMBER.TIME.
         series, _, rest = (named.handover or "").partition(".")
         try:
             given = self._trade.handovers.current(LedgerUnitId(bytes.fromhex(series), int(rest.partition(".")[0][:9])))

@@ -221,6 +221,7 @@ class ProductRoutes:
 
         ``exp`` and ``in_hand`` work as for a pack. ``proof`` is the receipt of the lot's entry in the state.
         """
+        # Any serial number will do: this only validates GTIN and lot.
         pack = self._pack(gtin, "0", lot)
         assert pack.lot is not None, "it was asked for"
         request_facts = self._verdicts.request_facts(is_guessed=guessed, in_hand=self._is_in_hand(request, in_hand))
@@ -242,6 +243,7 @@ class ProductRoutes:
 
     async def _answer(self, verdict: ScanVerdict, label: PackLabel, request: Request) -> str:
         """Add what this node knows against an unverified pack. Only its staff learn that it was dispensed here."""
+        # ``not-covered``: no member makes the product, so the ledger knows nothing of it.
         if verdict.code != "not-covered":
             return verdict.code
 
@@ -447,6 +449,7 @@ class ImplantRoutes:
 # The verification messages follow GS1's Lightweight Messaging Standard (VRS, DSCSA), in GS1 US's implementation
 # guideline 1.3.
 
+# The ``verdict`` for the answers that it has no word of its own for.
 _VERDICTS = {"sent": "not-here", "given-here": "dispensed"}
 
 

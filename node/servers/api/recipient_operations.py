@@ -272,6 +272,7 @@ async def _take_back(operation: goods.TakeBack, trade: SupplyChainComponents) ->
 
 async def _undo(operation: goods.Undo, trade: SupplyChainComponents, by: bytes) -> list[Submission]:
     named = {operation.patient, operation.ward} - {None}
+    # With a quantity, one recipient may be named. Without one, none.
     if len(named) > (operation.quantity is not None) or (named and operation.serials):
         raise SupplyChainError(
             "request.invalid", "give a patient or a ward only with a quantity, and never both", "quantity"
@@ -281,6 +282,7 @@ async def _undo(operation: goods.Undo, trade: SupplyChainComponents, by: bytes) 
         items = await in_thread(_last_given, labels[0], operation.patient, operation.ward, operation.quantity, trade)
     else:
         items = await in_thread(_with_serials, labels, trade)
+    # These are undone in the register alone: a ward has passed them on, or the ledger never had their dispensing.
     local = [each for each in items if each.from_ward or not each.commitment]
     if not (named or local):
         return await undo_on_ledger(operation, trade, by)

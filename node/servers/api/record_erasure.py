@@ -1,4 +1,9 @@
-"""The routes that fetch copies of records for this member, and that track their erasure."""
+"""The routes that fetch copies of records for this member, and that track their erasure.
+
+A record's *holders* are its custodian and the members with a copy. Each answers an erasure on the ledger. After it, the
+custodian still keeps digests of the content, so that the next import does not bring the record back. Only the patient
+can have it *forget* these.
+"""
 
 import logging
 from typing import Annotated
@@ -157,6 +162,7 @@ class CopyAndErasureRoutes:
                 for version in left
                 if not await is_record_hidden_from_delegate(request, self._services, version)
             ] or msgspec.UNSET
+        # Only the custodian knows under which other ids it has stored the same document.
         elif await in_thread(may_have_left_versions, state, record, reads_only=True):
             shown.ask_custodian = custodian
 

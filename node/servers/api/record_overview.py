@@ -1,4 +1,18 @@
-"""Counts a chart's records by category, and names those of its summary. It reads only the records that it names."""
+"""Counts a chart's records by category, and names those of its summary. It reads only the records that it names.
+
+An overview must be fast for a chart of many thousand records. So it works on *groups* of records that the patient's
+rules usually cannot tell apart (``node.hospital.records.store.chart_groups``). ``record`` calls it in two steps:
+``find_visible_groups`` applies the caller's filter, and ``show_overview`` counts the rest.
+
+``listed`` says which records are also named:
+
+* ``counts``: none. A category: all of its records.
+* ``summary``: those that ``summary_records`` chooses.
+* ``early``: the summary's records that matter for safety, but no allergies. Clients read them beside the allergies.
+* ``first``: these, and all allergies.
+
+``withheld`` records are permitted by the ledger, but their custodian would refuse them. They are not counted.
+"""
 
 import heapq
 from collections.abc import Collection, Iterable, Sequence
@@ -55,6 +69,7 @@ async def find_visible_groups(
         # Only now, because a rule about just one of these, or its correction, may have come meanwhile.
         hidden = {newest_in(group) for key, group in groups.items() if key.is_current} - seen
         is_corrected = any(load_versions(state, each)[-1] != each for each in hidden)
+        # Here the newest record of a group does not stand for the others.
         if decides_each or is_corrected or has_rules_within_groups(state, patient):
             seen = {*await select([record for group in groups.values() for record in group])}
             visible += _without(groups.items(), {each for group in groups.values() for each in group} - seen)
@@ -122,6 +137,7 @@ async def show_overview(
         has_copies=any(
             {*map(present, key.holders)} - {present(key.custodian)} for key, _ in visible if not key.is_erased
         ),
+        # The categories that are not named count with as many records as a summary would take.
         in_summary=len(summary) + sum(min(counts[kind], SUMMARY_COUNTS.get(kind, 0)) for kind in counts.keys() - named),
         records=await in_thread(lambda: [show(each.record) for each in shown], reads_only=True),
         newest=IdKind.RECORD.id(newest) if newest else UNSET,

@@ -205,6 +205,7 @@ class ClassificationReviewRoutes:
 
 def _is_convertible(reviewed: RecordClassificationReview) -> bool:
     resource = reviewed.resource
+    # An allergy with a sensitive label may need a redacted copy, which the converter makes.
     if resource["resourceType"] == "AllergyIntolerance":
         is_derived = DERIVED_SYSTEM in values_at(resource, "meta.tag.system")
         return may_be_sensitive_allergy(reviewed.entry) and not is_derived

@@ -289,8 +289,8 @@ RecordUploads = Annotated[list[RecordUpload], msgspec.Meta(min_length=1, max_len
 
 
 # --- Responses --------------------------------------------------------------------------------------------------------
-# A route's return annotation describes its result in ``/openapi.json``: a struct of ``caretrace.answers``, a ``Reply``
-# with one, or ``Annotated[Response, Content(...)]``.
+# A route's return annotation describes its result in ``/openapi.json``: a struct of ``caretrace.answers``, a
+# ``JsonResponse`` with one, or ``Annotated[Response, ResponseSpec(...)]``.
 
 
 class JsonResponse(Response, Generic[T]):

@@ -1,4 +1,7 @@
-"""What an authorization rule knows of a request."""
+"""What an authorization rule knows of a request.
+
+The rules are in ``authorization``. The ``scope`` of a delegate is ``read``, ``consent`` or ``care-team``.
+"""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

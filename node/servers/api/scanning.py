@@ -1,4 +1,9 @@
-"""What the routes about products share: they read barcodes, verify packs, and turn refusals into HTTP errors."""
+"""What the routes about products share: they read barcodes, verify packs, and turn refusals into HTTP errors.
+
+A barcode's ``Elements`` are keyed by GS1's application identifiers: ``01`` is the product number (GTIN), ``10`` the
+lot, ``17`` the expiry and ``21`` the serial number. An *exact* reading takes the text as it came. A *guess* assumes one
+wrong setting at the scanner, its ``fault``: lost separators, Caps Lock, one letter case, or another keyboard layout.
+"""
 
 from collections.abc import AsyncIterator, Awaitable
 from functools import cache, partial
@@ -124,6 +129,7 @@ class BarcodeReader:
             ProblemError: no reading is certain, or it is not the barcode of a pack.
             SupplyChainError: the serial numbers of this product are not all here yet.
         """
+        # First an exact reading that the ledger knows, then a guess that it knows, and only then an unknown pack.
         exact = exact_readings(text)
         for elements in exact:
             if await self._is_known(elements):
@@ -139,9 +145,11 @@ class BarcodeReader:
         if known:
             if any(self._is_other_pack(each, known[0].elements) for each in exact):
                 raise _scan_problem(known[0].fault)
+            # The guesses name different packs.
             if len({tuple(map(guess.elements.get, ("01", "10", "21"))) for guess in known}) > 1:
                 raise _scan_problem("scan.unclear")
             return known[0]
+        # The ledger knows no reading. ``foreign`` recognises other kinds of barcodes.
         is_made = any(is_made_by_a_member(self._ledger.state, each["01"]) for each in exact)
         if not is_made and (other := foreign(text)):
             raise _scan_problem(other)

@@ -37,6 +37,7 @@ CHANGING_METHODS = {
     "consent.end_exclusion": "end-guardians-rule",
 }
 """The routes and sponsored transactions that change who controls a chart. The sponsoring route sets ``change``."""
+# The same for the registration desk's tasks, by their kind, if the desk decides ``end``.
 CHANGING_TASKS = {
     **dict.fromkeys(("opt_out", "stale_opt_out", "unclear_opt_out", "merged_opt_out"), "withdraw-objection"),
     "unknown_choice": "withdraw-objection",
@@ -55,7 +56,7 @@ class SecurityLog:
     """Logs one listener's security events. A flood of one kind, or of one caller, does not hide the others."""
 
     def __init__(self, listener_name: str, wall_ms: Callable[[], int]) -> None:
-        """Name the listener in each event, in the field ``listener_name``."""
+        """Name the listener in each event, in the field ``entrance``."""
         self._listener_name = listener_name
         self._wall_ms = wall_ms
         self._minute = 0

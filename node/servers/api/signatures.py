@@ -38,6 +38,7 @@ AGE_S_MAX = 60
 CLOCK_SKEW_S_MAX = 30
 REQUESTS_EACH_MAX = 8
 FIELDS_LENGTH_MAX = 1024
+# A nonce is kept for as long as its signature could be accepted, by a clock that is ahead or behind.
 _REMEMBERED_MS = (AGE_S_MAX + 2 * CLOCK_SKEW_S_MAX) * 1000
 _FIELDS = ("signature-input", "signature")
 _COVERED = ("@method", "@target-uri")

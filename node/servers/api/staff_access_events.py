@@ -1,4 +1,9 @@
-"""Logs the accesses of registration desk staff and privacy officers in each patient's access history."""
+"""Logs the accesses of registration desk staff and privacy officers in each patient's access history.
+
+The middleware calls this before it sends the response. A patient is ``chosen`` if the request names her, or if a
+response about identity has only her. Her entry then says what was shown. Any other patient in the response has only
+appeared in a list, and her entry says that (``LIST``).
+"""
 
 from collections.abc import Mapping
 from typing import NamedTuple

@@ -1,4 +1,9 @@
-"""The routes about practitioners with several DIDs: finding and linking them, and mapping the accounts of logins."""
+"""The routes about practitioners with several DIDs: finding and linking them, and mapping the accounts of logins.
+
+A new key or a new account at the OpenID provider gives a practitioner a new DID, which a patient's exclusion of the old
+one would miss. A *link* on the ledger says that both are one person. A *mapping* is stored only here: it says which
+account somebody will have after a change of the provider, so that their first login is linked.
+"""
 
 import sys
 from collections.abc import Iterator
@@ -54,6 +59,7 @@ class StaffLinkRoutes:
             answers.PossibleDuplicate(newer=self._show(newer, accounts), older=self._show(older, accounts), reasons=why)
             for (newer, older), why in find_possible_duplicates(staff).items()
         ]
+        # One entry for each person, however many DIDs they have.
         people = {each.linked | {each.did}: each for each in reversed(staff) if each.linked}
         return answers.StaffDuplicates(
             pairs=pairs,

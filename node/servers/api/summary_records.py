@@ -1,4 +1,11 @@
-"""Chooses the records that a chart's summary opens: the newest by clinical date, in whichever order they have come."""
+"""Chooses the records that a chart's summary opens: the newest by clinical date, in whichever order they have come.
+
+The ledger knows only a record's years. So a date is a span, which is narrowed if the custodian tells the day.
+Custodians also tell a record's *relevance*: ``paperwork``, such as a bill or a questionnaire, is never opened. A
+``lasting`` fact, such as a current medicine or the blood group, is opened although it is older than the chosen ones.
+
+A custodian's response has at most ``FOUND_MAX`` records. ``record_overview`` calls this module.
+"""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
@@ -26,6 +33,7 @@ FOR_SAFETY = ("medication", "condition", "document")
 _WITH_PAPERWORK = ("laboratory", "note", "document")
 _WITH_LASTING = ("medication", "condition", "vital-signs", "imaging", "procedure")
 """Custodians are asked about these categories only if the summary cannot read all of their records."""
+# The year of a record without one, or without an end. It sorts as the newest.
 _UNDATED = 9999
 
 
@@ -88,6 +96,7 @@ async def _sort_by_date(
     answered = {listed.custodian for listed in records if listed.record in dates}
     # If these hospitals have more records than a response holds, they have left out the older ones.
     is_cut = sum(listed.custodian in answered for listed in records) > FOUND_MAX
+    # A record that was left out is then no newer than the oldest one that was named.
     bound_ms = min(dates.values()) if is_cut else NEVER_MS
 
     def with_date(listed: DatedRecord) -> DatedRecord:

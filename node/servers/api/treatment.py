@@ -1,4 +1,9 @@
-"""The routes by which a hospital's EHR or registration desk declares treatments, and patients see them."""
+"""The routes by which a hospital's EHR or registration desk declares treatments, and patients see them.
+
+A *treatment* is a hospital's statement on the ledger that it treats a patient for a period. If the members have voted
+for that rule (``is_ground``), it lets the hospital's clinicians read without a consent. The patient's ``exceptions``
+are her denials that still apply then.
+"""
 
 from codecs import BOM_UTF8
 from collections.abc import Iterator
@@ -39,6 +44,7 @@ from node.servers.api.routes import (
     route,
 )
 
+# A page of past reads ends after this time.
 _PAGE_S = 3.0
 _STATUS = {"refused": 403, "not_found": 404, "not_committed": 504, "unreachable": 503}
 T = TypeVar("T")
@@ -81,6 +87,7 @@ class TreatmentRoutes:
 
     def _may_see_consents(self, request: Request, patient: bytes) -> bool:
         if (context := request.scope.get("asked")) is None:
+            # The operator may, and a service client may not.
             return "login" not in request.scope
         is_restricted = caller_if_restricted_delegate(request, self._services, patient) is not None
         return not is_restricted and authorization.allow_patient_or_consent_delegates(context)
@@ -156,6 +163,7 @@ class TreatmentRoutes:
 
     @contextmanager
     def _translate_refusals(self) -> Iterator[None]:
+        # The ledger has treatments from protocol version 3 on.
         if version_in_force(self._services.ledger.state) < 3:
             raise _refused("treatment.no_ground", REFUSALS["treatment.no_ground"].words)
         try:

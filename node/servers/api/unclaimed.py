@@ -1,4 +1,10 @@
-"""The routes about patients without a key: their registration, their objections, and the desk's checks of identity."""
+"""The routes about patients without a key: their registration, their objections, and the desk's checks of identity.
+
+A hospital registers such a patient itself, and her chart (``file``) is *unclaimed*. She *claims* it at the desk, with a
+key of her own. The desk first logs an *identity check*, because ``POST /v1/sponsor`` signs no claim without one. An
+*objection* is her opt-out of an unclaimed chart. It is stored by MRN, because she may have no chart.
+``node.hospital.people.unclaimed`` does the work.
+"""
 
 from typing import Annotated
 
@@ -99,6 +105,7 @@ class UnclaimedChartRoutes:
         own = {*member_and_predecessors(self._services.custodian.member, state)}
         may_recover = find_key_recovery_desk(state, did, self._services.custodian.member) is not None
         awaited = self._list_keys_to_confirm(did)
+        # The desk gets her name only if it may have to compare it with an identity document.
         known = await in_thread(self._identity_of, did) if unclaimed or may_recover or awaited else None
         checks = [
             IdentityCheckNote(

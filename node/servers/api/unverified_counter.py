@@ -1,4 +1,8 @@
-"""The counter's verdicts and actions for packs whose manufacturer is no member. All methods block on the disk."""
+"""The counter's verdicts and actions for packs whose manufacturer is no member. All methods block on the disk.
+
+The ledger does not know these packs, so only this hospital's register does. ``pharmacy`` calls this module. A pack
+without a serial number is named by its *handover*: its position among the entries of its lot, and its entry's id.
+"""
 
 import re
 

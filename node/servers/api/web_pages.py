@@ -26,6 +26,7 @@ _MEDIA_TYPES = {
 }
 _LEFT_OUT = frozenset({"/package.json"})
 # Attack: text in a page runs as a script, or another site shows this page in a frame.
+# The last three names are those of Lit, and of the policies in ``js/markup.js`` and ``js/workers.js``.
 _POLICY = (
     "default-src 'none'; script-src 'self'; worker-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
     "manifest-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "

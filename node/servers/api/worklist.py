@@ -1,4 +1,8 @@
-"""The routes of the registration desk's worklist, and of the matches that result."""
+"""The routes of the registration desk's worklist, and of the matches that result.
+
+A *task* is a question of identity that only a person can decide, such as whether two charts are one patient's. Charts
+are a ``match`` if they count as one person's, and ``possible`` while the desk has yet to decide.
+"""
 
 import logging
 
@@ -93,6 +97,7 @@ class IdentityWorklistRoutes:
         known = await in_thread(services.ehr.index.relations.relations, chart)
         state = services.ledger.state
         grades = {each.grade for each in known.graded if is_hospital_of_chart(state, member, each.chart)}
+        # ``waiting``: the hospital has not answered yet. ``none``: it has no such chart.
         otherwise = "waiting" if member in known.to_ask else "none"
         return DiscoveryResult(
             member=member, outcome=next((e for e in ("possible", "match") if e in grades), otherwise)
@@ -118,7 +123,9 @@ class IdentityWorklistRoutes:
         gaps = (await self._services.chart_gaps.find(chart)).gaps if finder.may_read(reader, chart) else []
         found = await finder.find(chart, reader, gaps)
         matches = [*dict.fromkeys(each for some in found.values() for each in some)]
+        # Each match shows a hospital that the patient uses, so the reader needs access to one of her charts.
         shown = matches if any(finder.may_read(reader, each) for each in (chart, *matches)) else []
+        # Hospitals that are still comparing the chart, or that have a match and have not named it.
         waiting = (
             each for each in gaps if each.cause == "matching" or (each.cause == LINKED and each.member not in found)
         )
