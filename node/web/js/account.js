@@ -16,6 +16,7 @@ import { get, getAll, nowS } from './node.js';
 /** @typedef {{ me: any, network?: any, patient: string }} Signer */
 
 // The same as ACTIVATION_END_S in node/ledger/contracts/signers.py.
+// The ledger has an activation as a guardianship of the chart. This end, in the year 2200, marks it as one.
 const ACTIVATION_END_S = 7_258_162_861;
 /** The statuses of a treatment, from the least access to the most. */
 const BY_ACCESS = ['excluded', 'pending', 'active'];

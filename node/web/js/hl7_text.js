@@ -4,6 +4,7 @@
 import { base64, utf8 } from './bytes.js';
 
 const TEXT_TYPES = ['TX', 'FT', 'ST'];
+// The segments that a letter may have without `hasMore`.
 const ENVELOPE = ['MSH', 'SFT', 'EVN', 'PID', 'PD1', 'PV1', 'PV2', 'ORC', 'OBR', 'TXA', 'NTE'];
 /** @type {Record<string, string>} HL7's tables 0085 and 0123, without the statuses that take a result back. */
 const RESULT_STATUSES = { '': '', F: '', U: '', P: 'preliminary', R: 'preliminary', S: 'preliminary', I: 'preliminary', C: 'amended' };
@@ -87,20 +88,25 @@ function writtenIn(segments, title) {
  * @param {string} message
  */
 export function readMessage(message) {
+  // After "MSH" come the delimiters of fields, components, repetitions, escapes and subcomponents.
   const delimiters = message.slice(3, 8);
   const segments = message.split('\n').filter(Boolean).map((line) => new Segment(line, delimiters));
   const all = (/** @type {string[]} */ ...names) => segments.filter(({ name }) => names.includes(name));
   const [headers, patients, subjects] = [all('MSH'), all('PID'), all('TXA').length ? all('TXA') : all('OBR')];
   if (!message.startsWith('MSH') || [headers, patients, subjects].some(({ length }) => length !== 1)) return null;
   const [[header], [patient], [subject]] = [headers, patients, subjects];
+  // A document has a TXA: its type is field 2, its date 4, its status 17 and its availability 19. A report has an OBR:
+  // its name is field 4, its date 7 and its status 25. An OBX has its type in 2, and its status in 11.
   const isDocument = subject.name === 'TXA';
   const results = all('OBX');
   const statuses = [
     isDocument ? DOCUMENT_STATUSES[subject.value(17)] : RESULT_STATUSES[subject.value(25)],
     ...results.map((each) => RESULT_STATUSES[each.value(11)]),
   ];
+  // ED is an embedded file. A status that the tables above lack makes the message unreadable here.
   const isWritten = results.some(isText) && results.every((each) => isText(each) || each.value(2) === 'ED');
   if (!isWritten || statuses.some((each) => typeof each !== 'string')) return null;
+  // The events T05 and T06 add to a document, and T11 cancels one.
   const event = header.value(9, 2);
   const title = subject.named(isDocument ? 2 : 4);
   const resource = {

@@ -1,4 +1,5 @@
-// Checks lines of a hospital's own log against its seals on the ledger. The same steps in Python: node/access_log/lines.py.
+// Checks lines of a hospital's own log against its seals on the ledger.
+// The same steps in Python: node/hospital/access_log/entries.py.
 import { sha256 } from '../vendor/noble-hashes/sha2.js';
 import { fromBase64, hex, join, same, utf8 } from './bytes.js';
 import { verified } from './ledger.js';

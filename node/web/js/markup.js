@@ -51,6 +51,8 @@ const isPlainList = (list) => [...list.childNodes].every((node) => (node.nodeTyp
   ? ITEMS.has(nameOf(/** @type {Element} */ (node))) || (node === list.firstElementChild && nameOf(/** @type {Element} */ (node)) === 'caption')
   : node.nodeType === node.COMMENT_NODE || !node.textContent?.trim()));
 
+// `closedNames` has the names of the elements with an end tag somewhere in the HTML. It is null for XML, where all have
+// one. With `keepsLayout`, headings, paragraphs and lists become blocks of their own.
 class BlockReader {
   /** @type {Layout[]} */
   #blocks = [];

@@ -1,5 +1,12 @@
 // A patient's research choices: opens them, and seals new ones to the patient and their hospital (docs/spec/records.md).
 // node/hospital/research/encrypted_rules.py does the same for the command line.
+//
+// A choice is a research rule or a withdrawal from one study. The patient's file has the rule first, and then the
+// withdrawals since. Each choice is encrypted with a secret of its own. A new rule carries the secrets of the earlier
+// withdrawals, so that they can still be opened.
+// A choice has a lock for each study that was open when it was made. The lock of a permitted study has a key, which
+// comes from the secret. The other locks are random bytes, so the ledger does not show which studies are permitted.
+// A rule and a sealed choice are packed as arrays, in the order of their fields in caretrace/protocol/study.py.
 import { xchacha20poly1305 } from '../vendor/noble-ciphers/chacha.js';
 import { hex, join, parseDid, random, same, sha256, unhex, utf8 } from './bytes.js';
 import { Trouble } from './errors.js';
@@ -22,12 +29,18 @@ import { hmac, openSeal, seal } from './seals.js';
  *   refused: Uint8Array[], withdrawals: OpenedChoice[] }} ResearchFile
  */
 
+// Terms of the Data Use Ontology (DUO), as in caretrace/protocol/study.py.
 export const [UNRESTRICTED, GENERAL, MEDICAL, NO_PROFIT] = ['DUO:0000004', 'DUO:0000042', 'DUO:0000006', 'DUO:0000018'];
 const [DISEASE, ETHICS_APPROVAL] = ['DUO:0000007', 'DUO:0000021'];
+// From the widest to the narrowest. `permits` compares their places.
 const PERMISSIONS = [UNRESTRICTED, GENERAL, MEDICAL, DISEASE];
+// "Not for profit" and "not commercial". Together they mean `NO_PROFIT`.
 const PARTS_OF_NO_PROFIT = ['DUO:0000045', 'DUO:0000046'];
+// The first protocol version with sealed choices.
 const SEALED_SINCE = 3;
+// As in caretrace/protocol/study.py.
 const WITHDRAWALS_MAX = 32;
+// A choice is padded to a multiple of this, so that its length says little. `END` marks where the padding begins.
 const PADDED_BYTES = 1024;
 const NONCE_BYTES = 24;
 const END = 0x80;

@@ -1,4 +1,14 @@
 // Says what a list of records lacks and how old the hospitals' copies are, and asks again until the rest has arrived.
+//
+// A gap is an entry of an overview's `incomplete`. It has a hospital (`member`), a `cause`, and the FHIR `types` that
+// may be missing. No types means all. Each cause has its sentence as `gap.CAUSE` in words/more_en.js. These decide
+// something here:
+// * 'copying': the hospital is still copying the chart from its EHR.
+// * 'outdated': its EHR has not answered in time.
+// * 'unreachable': the hospital or its EHR does not answer.
+// * 'matching': the search for the patient's other charts has not ended.
+// * 'in_doubt': records are withheld because they may be private, or another patient's.
+// * 'linked': the patient has another chart, which this list leaves out.
 import { nowS, pause } from '../js/node.js';
 import { hasWords, listed, time, words } from '../words/words.js';
 import { changeNotice } from './chart/changes.js';
@@ -154,6 +164,7 @@ export function gapWarning(here, patient, first, onRecords) {
   /** @param {Overview} overview */
   function show(overview) {
     const gaps = overview.incomplete ?? [];
+    // 'ownChart' and 'notDelegated' are no causes of the node. They choose the sentence for the patient or a delegate.
     const isHers = patient === here.me.did && hasGap(overview, 'linked');
     const isProxy = Boolean(here.scopes) && !here.names.activated.has(patient);
     const linkedCause = (isHers && 'ownChart') || (isProxy && 'notDelegated') || 'linked';

@@ -1,8 +1,13 @@
 // Tells patients and privacy officers that a reopening of the ledger may have dropped entries (docs/spec/lost-blocks.md).
+//
+// A reopening continues the ledger from one block and drops any later ones. The lost period is the time between that
+// block and the first new one. app.js puts these notices above a page.
 import { loadMoreWords, time, words } from '../words/words.js';
 import { h } from './view.js';
 
 const RECENT_MS = 90 * 86_400_000;
+// These are keys of `PAGES` in app.js: 'seen' is Activity, 'allowed' is Sharing, 'request' is a patient's request, and
+// 'judge' is the review of an emergency.
 const OF_PATIENT = ['seen', 'home', 'allowed'];
 const OF_OFFICER = ['log', 'breach', 'request', 'inbox', 'judge', 'reviews'];
 const WITH_OLD_ENTRIES = ['seen', 'log', 'breach', 'request'];

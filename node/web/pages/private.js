@@ -22,6 +22,7 @@ import { doing, say, troubleWords } from './view.js';
  * @typedef {{ here: any, records: SensitiveRecord[] | null, state: State, update: (changes: Partial<State>) => void }} Page
  */
 
+// A protocol version. On an older network, the page names one more limit.
 const OWN_KEYS_SINCE = 3;
 
 /** @param {any} here */

@@ -1,4 +1,10 @@
 // A FHIR resource as labelled facts in words. What has no words here is counted, so that the page can point to the source.
+//
+// whole_record.js draws these facts. A label gets its text in one of two ways:
+// * From `chartWords`, so that a record and the chart say the same. That text replaces all elements of the label, and
+//   they are not counted.
+// * Otherwise from the elements that `ELEMENTS` lists for it. `qualifier` and `alsoSent` list none: only `chartWords`
+//   fills them, and their rows give them a place in the order.
 import { readBlocks } from '../js/markup.js';
 import { blocksOfFile, plainText, textOf } from '../js/note_text.js';
 import { hasWords, words } from '../words/words.js';
@@ -66,8 +72,10 @@ const ELEMENTS = {
 };
 const LABELS = new Map(Object.entries(ELEMENTS).flatMap(([label, names]) => names.split(' ').filter(Boolean).map((name) => [name, label])));
 const CHOICE = /(CodeableConcept|Reference|DateTime|Instant|Period|Quantity|Range|Ratio|String|Boolean|Integer|Age|Time|Date)$/;
+// These elements hold further elements. Each value becomes a nested list of facts, down to `DEPTH_MAX` levels.
 const PARTS = ['component', 'reaction', 'section', 'condition', 'provision', 'activity', 'detail'];
 // These serve programs: they tell a reader nothing that the other elements do not.
+// `letterhead` is not FHIR: js/cda.js and js/hl7_text.js add it for the view of a letter.
 const TECHNICAL = ['resourceType', 'id', 'meta', 'identifier', 'language', 'contained', 'encounter', 'entry', 'letterhead'];
 const DEPTH_MAX = 6;
 
@@ -102,7 +110,9 @@ function valueWords(value, follow) {
   if (value.family || value.given) return nameWords(value);
   if (value.reference) return string(value.display) || titleOf(follow(value));
   const inner = wrappedIn(value);
+  // Unwrap one level only. A wrapper inside a wrapper is not followed.
   if (inner && !wrappedIn(inner)) return valueWords(inner, follow);
+  // The value does not name its type, so the first reader that finds words wins.
   const amount = [quantityWords, rangeWords, ratioWords, periodWords].map((toWords) => Elements.read(value, [], toWords)).find(Boolean);
   return amount || codeWords(named(value) || string(value.display) || string(value.name) || string(value.code));
 }
@@ -171,7 +181,9 @@ export function factsOf(entry, find) {
     for (const [name, values] of Object.entries(element)) {
       const label = LABELS.get(name) ?? LABELS.get(name.replace(CHOICE, '')) ?? '';
       if (TECHNICAL.includes(name) || ofChart[label] || (name === 'text' && isGenerated(element, values))) continue;
+      // Skip the extensions with HL7 v2 text that `alsoSent` already shows. Every other value passes this filter.
       for (const value of list(values).filter((extension) => !alsoSentOf({ extension }).length)) {
+        // A value becomes a nested part, or else a text, or else it is counted. A reference is a text, never a part.
         const inner = PARTS.includes(name) && depth < DEPTH_MAX && value && typeof value === 'object' && !value.reference && !value.display ? factsIn(value, depth + 1) : [];
         const text = label && say(value);
         if (inner.length) parts.push({ label: words(name === 'reaction' ? 'fact.reaction' : 'fact.part'), texts: [], parts: inner });

@@ -15,6 +15,7 @@ import { ask, choice, closeDialogs, doing, say, troubleWords } from './view.js';
 
 /** @typedef {import('./whole_record.js').RecordFile} RecordFile */
 
+// The first protocol version in which the ledger takes a request for a correction.
 const CORRECTIONS_SINCE = 1;
 const ABOUT_MAX = 200;
 /** How long the erasure of an allergy, alert or implant waits if the hospital does not agree. */

@@ -1,4 +1,9 @@
 // Research: a patient answers three questions, and sees each study that may use their records or has received some.
+//
+// A patient takes part by her one research rule (js/research.js), or by a consent to a study (study_consents.js).
+// `enrols` says that the network's protocol version lets a consent make her a participant. Without that, she joins
+// single studies by a rule that names them. `chosen` has those studies, and is null if she joins by consent.
+// `said` is what the node knows. `file` is what this browser has decrypted, which the node may be unable to read.
 import { LETTERS, rawId, typedId } from '../js/bytes.js';
 import { get, getAccesses, getAll, nowS } from '../js/node.js';
 import { fetchFile, fetchResults, GENERAL, isNonProfit, joinedIn, MEDICAL, NO_PROFIT, setRule, UNRESTRICTED, withdraw } from '../js/research.js';
@@ -69,6 +74,7 @@ export async function show(here) {
   const knownToNode = [...participations.map(({ study }) => study), ...said.paused ?? [], ...changed];
   const cards = await Promise.all(own.map(async ({ about, ...itsStanding }) => {
     const { study } = about;
+    // Asking for results names the study to the node, so ask only if the node already links her with it.
     const mayAsk = itsStanding.lines.some((line) => line.action === EXPORT || !line.consent) || knownToNode.includes(study);
     const results = mayAsk && await resultsLine(me, study);
     const offer = asking.includes(about) && offerOf(here, about, chosen, enrols);

@@ -1,4 +1,8 @@
 // A patient's accesses from both sources, loaded by days: the proved trail, and the node's list of everything else.
+//
+// `trail` has the ledger's lines of this chart, proved in the browser (checked.js). `looks` has what the node lists
+// (looks.js). Without a proof, as before protocol version 3, `trail` is empty and `looks` has all lines.
+// Each source is loaded from the newest line backwards, and `since` says how far it has come.
 import { withoutLoggedRefusals, withSameReads } from '../../js/looks.js';
 import { nowS } from '../../js/node.js';
 import { Looks } from '../looks.js';

@@ -1,4 +1,15 @@
 // Turns the lines of a patient's list into people and days. Nothing here draws or asks the node.
+//
+// A line's `origin` is 'ledger' for the trail, 'ehr' for a hospital's own log, or 'repeat' for a record that was read
+// again. A line of a hospital's log has `same` if the ledger has that reading too (js/looks.js).
+// `came` says what came of a line. Each value has its sentence as `seen.VALUE` in words/en.js. The less obvious ones:
+// * 'opened': an emergency access. 'noEmergency': a refused one.
+// * 'permitted': a read that was permitted, but not served.
+// * 'ehr': a look in the hospital's own system. 'inList': a list there named the patient.
+// * 'office': the hospital's administration looked the patient up. 'shown': a look that is logged once a day.
+// * 'listed': a look at the list of records. 'copied': a hospital got a copy to keep.
+// * 'treats' and 'treated': a hospital declared a treatment, or ended it.
+// * 'misfiled': a read of the patient's records while they were in another patient's chart.
 import { LETTERS, typedId } from '../../js/bytes.js';
 import { employerOf, foldOf, isDaily, personKey } from '../../js/looks.js';
 import { hasRead } from '../names.js';
@@ -215,6 +226,7 @@ export function lookersOf(groups, nameOf) {
   const withKeys = looks.map(({ newest }) => newest).filter(({ origin, actor }) => origin !== 'ehr' && nameOf(actor));
   // A hospital's own system may log somebody who has a key.
   const dids = new Map(withKeys.map((line) => [personKey(line.actor_member ?? line.member, nameOf(line.actor)), line.actor]));
+  // The lowest rank shows the most. Of two groups of one kind, first reads come before repeated ones.
   /** @param {typeof looks[0]} look */
   const rank = ({ came, newest }) => 2 * LOOKS.indexOf(came) + Number(newest.origin === 'repeat');
   const people = groupsOf(looks, ({ newest }) => dids.get(whoOf(newest)) ?? whoOf(newest)).map((own) => {

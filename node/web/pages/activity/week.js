@@ -92,6 +92,8 @@ async function compared(here, { status, summary, matches, fromMs }, trail) {
   const trails = new Map([[patient, trail], ...matches]);
   const summaryMs = Date.parse(summary.time);
   let { groups } = summary;
+  // The proved looks that the summary should have had. They are shown as the hospital's misstatement, so a line counts
+  // only if nothing else explains its absence.
   const hidden = [];
   for (const [chart, its] of trails) {
     const ofWeek = newestLines(its).filter((line) => line.patient === chart && Date.parse(line.time) >= fromMs && !isOwn(here, summary.patients, line));

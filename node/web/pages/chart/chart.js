@@ -1,5 +1,10 @@
 // A patient's chart: the summary, the timeline, a search, and all records by kind.
 // Records are opened only on demand, because each read is a line in the patient's trail.
+//
+// A chart begins closed, with only the lists of records. `open` reads the first screen (allergies and the other safety
+// sections), and the rest of the summary. Older records are read when somebody asks for them.
+// The `RecordFile` (record_list.js) lists and reads. After each change, a new `Contents` (contents.js) is made from its
+// open records, and the chart is drawn from that. A patient's pages pass `drawPlain`, and draw it in their own way.
 import { nowS } from '../../js/node.js';
 import { listed, time, words } from '../../words/words.js';
 import { contentsOf } from '../gaps.js';
@@ -91,6 +96,8 @@ export class Chart {
   /** For the banner: allergies, alerts and the blood group. */
   warnings = placeOf('warnings');
   #progress = placeOf('progress no-print');
+  // `isStarted`: some reading has begun. `isOpening`: one is under way. `wasTried`: the whole summary was asked for, so
+  // its button says "again". `years` is the span of the timeline.
   #state = { isStarted: false, isOpening: false, wasTried: false, view: 'summary', query: '', years: Infinity, problem: '' };
   /** The chart does not load later records by itself, so it shows its age. */
   #listedMs = nowS() * 1000;

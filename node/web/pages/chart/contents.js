@@ -1,4 +1,7 @@
 // What the chart knows of a patient's file at one moment: the summary of the opened records, and what it lacks.
+//
+// `isPlain` means that the chart is worded for a patient, not for a clinician. A gap is a hospital's statement that its
+// list may lack records (gaps.js). A denial is an entry such as "no known allergy".
 import { SECTIONS } from '../../js/summary_definition.js';
 import { listed, words } from '../../words/words.js';
 import { concerns } from '../gaps.js';
@@ -25,6 +28,8 @@ import { plainTitle } from './lines.js';
 
 const LETTERS = ['note', 'document'];
 const WITH_PRODUCTS = ['medicines', 'devices'];
+// The sentence for the cause of a gap (gaps.js), or for the error code of a failed read. All others get
+// 'chart.why.missing'.
 /** @type {Record<string, string>} */
 const CAUSES = {
   unreachable: 'chart.why.silent', 'custodian.unreachable': 'chart.why.silent', copying: 'chart.why.copying', outdated: 'chart.why.outdated',
@@ -33,6 +38,7 @@ const CAUSES = {
 };
 
 export class Contents {
+  // chart.js sets this. It is 'closed' until the summary is read, and again when newer records have arrived.
   /** @type {'closed' | 'loading' | 'loaded'} */
   phase = 'closed';
   /** It is drawn for a document, also on a phone. */

@@ -1,4 +1,8 @@
 // The lines of the chart. A line's title opens all that is behind it.
+//
+// `line` in summary/entries.js makes a line. Its `mark` is a key of `MARKS`, or empty. `stressed` has those of its
+// `notes` that must not be missed. A `passage` is a sender's own text (summary/passages.js), and `blocks` is its
+// layout.
 import { words } from '../../words/words.js';
 import { attachmentButtons, drawBlocks } from '../narrative.js';
 import { dayWords } from '../summary/entries.js';

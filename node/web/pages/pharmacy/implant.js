@@ -33,6 +33,8 @@ import { packFacts, verdictBox } from './verdict.js';
  */
 
 const NO_PATIENT = { patient: null, list: null, unnamed: null, listTrouble: '' };
+// The node's answers about a device. 'not-covered': its manufacturer is not in the network. 'implanted': its serial
+// number is already recorded for a patient. An answer in neither list is shown in red.
 const USABLE = ['genuine', 'not-covered'];
 const UNCERTAIN = ['implanted', 'cannot-say', 'serial-needed', 'partly-recalled', 'arriving', 'packed'];
 
@@ -151,6 +153,7 @@ function recordForm(page) {
   // The list says whether a recall will name her, and the nurse must know that first.
   if (!device || !(list || state.listTrouble)) return omitted;
   if (device.answer === 'implanted') return moveHere(page, device, patient);
+  // A device that must not be used can still be recorded as already implanted. Enter does not press that button.
   const past = !USABLE.includes(device.answer);
   const record = trying(async (/** @type {HTMLFormElement} */ form) => {
     const ward = String(new FormData(form).get('ward') ?? '') || null;
@@ -252,6 +255,7 @@ function scanner(page) {
 function typedLabel(state, check) {
   const submit = doing(async (/** @type {HTMLFormElement} */ form) => {
     const { expiry, ...label } = Object.fromEntries(new FormData(form));
+    // A label writes its expiry as YYMMDD.
     await check({ ...label, expiry: String(expiry).slice(2).replaceAll('-', '') });
     if (state.device) form.reset();
   });

@@ -1,4 +1,12 @@
 // The packs that were scanned in this tab, and what the verdict is about. It draws nothing, and asks through `Link`.
+//
+// A scan adds a `Row` with the node's verdict, `found`. The pack then waits until it is given out or put back. Enter
+// gives out all packs that are ready, and a second scan of a serial number gives out that one.
+// * `isInHand`: it was scanned, and is neither given out nor put back.
+// * `isBusy`: a request about it is under way.
+// * `isUnsure`: a request failed, and nobody can tell whether the node has booked the pack.
+// * `may_give_unchecked`: the pack would be genuine, but the node is cut off and may have missed a recall.
+// * `handover`: the node's id for a dispensing. With it, a pack without a serial number can be found again.
 
 /**
  * @typedef {{ text: string, sure: boolean, handover?: string }} Code
@@ -297,6 +305,7 @@ export class Till {
     } catch (/** @type {any} */ error) {
       const found = await this.#link.ask(row.code).catch(() => null);
       Object.assign(row, { isBusy: false, found: found?.gtin ? found : row.found });
+      // An error with one of these codes is a refusal, so nothing was booked. After any other, that is unknown.
       if (isOnlyLot(row) && act === 'give' && !/^(product|request)\./.test(error.code ?? '')) {
         // No scan can show whether the node has booked this pack, and a second try could book another.
         Object.assign(row, { isInHand: false, isUnsure: true });

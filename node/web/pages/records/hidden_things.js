@@ -21,6 +21,7 @@ import { grouped, unique } from '../summary/entries.js';
  * @typedef {{ rules: Rule[], records: string[], subject?: Subject, isForAll: boolean }} Thing the oldest rule is the first
  */
 
+// hiding.js puts at most so many records into one exclusion. An exclusion with exactly so many is full.
 export const PROVISION_RECORDS_MAX = 64;
 // The exclusions of one act are signed one after another.
 const ONE_ACT_MS = 60_000;

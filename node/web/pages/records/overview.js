@@ -57,6 +57,7 @@ function dangersOf({ file, recalls }, { implants: told }, { id, lines }) {
  */
 function doubtsOf(contents, { implants }, { id, lines }) {
   const { needsNotice, unread } = contents.lacks(id);
+  // 'unlisted' are the medicines that a newer list lacks (chart/plain.js).
   const toAsk = lines.filter(({ group }) => group === 'unlisted').length;
   const toCheck = lines.filter(({ mark, group }) => mark === 'check' && group !== 'unlisted').length;
   const { unanswered } = contents.recalls;

@@ -68,6 +68,7 @@ function medicineCards(contents, section) {
     const note = line.group !== 'unlisted' && html`${joined([line.value, ...remarksOf(line), ...source])}${tag}`;
     return openingEntry(contents, line, { title: medicineTitle(line.title), note });
   }
+  // chart/plain.js puts a medicine into the group 'unlisted' if a newer list lacks it.
   const doubtful = section.lines.filter(({ group }) => group === 'unlisted');
   const earlier = earlierMedicines(contents, section);
   const others = section.lines.filter((line) => !doubtful.includes(line) && !earlier.includes(line))

@@ -1,4 +1,13 @@
 // Who may read a patient's records now, and on which grounds. Home, and every row and preview of Sharing, ask here.
+//
+// This only describes access: the ledger decides it. The words used here:
+// * A rule is a consent or an exclusion, of any chart of the account (js/account.js).
+// * A recipient is whom a consent names: a person, a care team, a hospital, a study, or everybody.
+// * A party is anybody with a row in Sharing.
+// * A block is an exclusion that keeps a party from all records. With `emergency`, it also holds in an emergency.
+// * A consent is dormant for a recipient if it has not ended, but the node says that it permits them nothing now.
+// `offers(page)` tells whether the signed-in person has that page. A delegate without 'seen' sees no emergencies, and
+// one without 'care-team' does not see who belongs to a team.
 import { Account, isActivation } from '../../js/account.js';
 import { get, nowS } from '../../js/node.js';
 import { actorsOf, endOf, isStanding, isToRead, isUnlimited } from '../names.js';
@@ -168,11 +177,14 @@ export class AccessList {
    */
   standingOf(party) {
     const stay = this.treatmentAt(party);
+    // A delegate comes before a block, because only an exclusion by name binds a delegate.
     if (this.#readsAsDelegate(party)) return 'delegate';
     if (this.blocksOf(party).length) return 'blocked';
     if (stay && stay.status !== 'excluded') return 'treats';
     if (this.readingConsentsTo(party).length) return 'consent';
+    // Only a treatment with the status 'excluded' gets here.
     if (stay) return 'blocked';
+    // 'indirect': this person reads on another party's ground, such as a team's consent or a hospital's treatment.
     if (kindOf(party) === 'person' && this.otherGrounds(party).some(({ kind }) => kind !== 'emergency')) return 'indirect';
     return this.whyDormant(party) ? 'dormant' : 'none';
   }

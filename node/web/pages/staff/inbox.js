@@ -21,6 +21,7 @@ import { table, when } from './table.js';
 const CASES_SHOWN = 200;
 const GIST_MAX = 120;
 const ASKED_EVERY_S = 15;
+// The periods that can be chosen. '' is the time since the last review.
 const DAYS = ['', '1', '7', '30'];
 
 /** @param {any} here */

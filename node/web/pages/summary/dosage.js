@@ -1,4 +1,9 @@
 // A medicine's dosage in words, for the summary, the lists and the printout.
+//
+// `dosageOf` makes the text that people read. It reads through `Elements` (elements.js), which reports each element
+// that was not put into words. `regimenOf` makes a text that is only compared, so that two wordings of one dose are
+// equal.
+// `isDerived` (derived.js) means that the node has converted the resource from a message or a document.
 import { DAILY_FREQUENCIES, WRITTEN_DOSE_PATTERN } from '../../js/summary_definition.js';
 import { words } from '../../words/words.js';
 import { isDerived } from './derived.js';
@@ -8,10 +13,12 @@ import { momentWords, phaseOf, timingWords } from './timing.js';
 
 /** @typedef {import('./elements.js').Fhir} Fhir */
 
+// The largest dose without a unit that is read as a number of tablets or capsules.
 const COUNT_MAX = 2;
 const FREQUENCIES = new Map(Object.entries(DAILY_FREQUENCIES));
 const COUNTED_UNIT = /^\{?(tab(lets?|letten?)?|tbl|cap(sules?)?)\}?$/i;
 const IDENTIFYING_HEADING = /^((medication|medicine|material|drug|product|generic|name|rxnorm|code|status)[a-z ]*: )+|,? \[rxnorm: \d+\]$/g;
+// C38288 is the NCI Thesaurus code for the oral route.
 const BY_MOUTH = /^(oral( route( of administration)?)?|by mouth|po|c38288)$/i;
 
 /**
@@ -57,6 +64,8 @@ function neededWords(dosage) {
  */
 function instructionWords(dosage) {
   const text = dosage.one('text', string);
+  // Split the text into clauses, and write its large numbers as the parts write them. A part that equals a clause is
+  // not repeated.
   const clauses = text.toLowerCase().replace(/(?<![\d.,])[1-9]\d{3,}(?![\d.,])/g, numberWords).split(/[;,] |(?:^| )= |\b(?:route|instructions): /);
   // "Dose: 500 MG" says more than a coded 500 without a unit.
   const statedDose = text.match(/\bDose: (\d+(?:\.\d+)?) [a-z]/i)?.[1];
@@ -142,6 +151,7 @@ function normalised(dosage) {
   const [dose, ...others] = list(plain.doseAndRate);
   const repeat = { frequency: 1, ...plain.timing?.repeat };
   if (!repeat.period) return plain;
+  // For the comparison, "every 8 hours" becomes "3 times daily".
   const isDaily = repeat.frequency === 1 && repeat.periodUnit === 'h' && [6, 8, 12, 24].includes(repeat.period) && !repeat.periodMax && !repeat.frequencyMax;
   plain.timing = { ...plain.timing, repeat: isDaily ? { ...repeat, frequency: 24 / repeat.period, period: 1, periodUnit: 'd' } : repeat };
   if (!dose?.doseQuantity || others.length) return plain;
@@ -174,6 +184,7 @@ export function dosageOf(resource, now) {
     if (typeof dosage !== 'object' || Array.isArray(dosage)) unknown.push(...unknownNames('dosage', dosage));
     return { text, phase: phaseOf(boundsOf(dosage), now), sequence: numeric(dosage?.sequence) || 0 };
   }).filter(({ text }) => text).sort((a, b) => a.sequence - b.sequence);
+  // Phase 0 is now, 1 has not begun, and -1 is over (`phaseOf` in timing.js).
   const inPhase = (/** @type {number} */ wanted) => steps.filter(({ phase }) => phase === wanted).map(({ text }) => text);
   const texts = [...inPhase(0), ...inPhase(1).map((text) => words('dose.later', { text })), ...inPhase(-1).map((text) => words('dose.earlier', { text }))];
   return { text: texts.join('; '), unknown: unique(unknown) };

@@ -25,6 +25,7 @@ import { dispositionOf, isUnclosedVisit, repeatedStays, stayClass } from './stay
 
 const NEVER_HAPPENED = ['cancelled', 'planned', 'not-done', 'preparation', 'superseded'];
 const AS_EXPECTED = ['finished', 'completed', 'current', 'final'];
+// The type '' is a record that is no FHIR resource, such as a plain text.
 const LETTERS = ['DocumentReference', 'Composition', 'ClinicalImpression', ''];
 const DAY_MS = 86_400_000;
 const TICKS_MAX = 6;

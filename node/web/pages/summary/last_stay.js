@@ -1,4 +1,10 @@
 // What happened at a stay: why the patient was there, its letter, and what became of the medicines.
+//
+// The `kind` of a change of medicines, which chart/stay.js shows:
+// * 'new': it began with the stay. 'possiblyNew': nothing tells whether it was taken before.
+// * 'changed': it replaces another product of its substance. 'rewritten': the same product has another dosage text.
+// * 'held': it is on hold. 'stopped': the hospital has ended it.
+// * 'unlisted': the hospital's list lacks it, which is not a stop.
 import { words } from '../../words/words.js';
 import { isBefore } from './dates.js';
 import { excerptOf, extensionsOf, omissionOf, originalOf, rankOf } from './derived.js';
@@ -19,6 +25,7 @@ import { dispositionOf, namesStay, stayDates, stayTitle } from './stays.js';
 // A letter is often signed some days after the discharge.
 const LETTER_DELAY_MS = 7 * 86_400_000;
 const DISCHARGE_LETTER = /discharge|transfer|entlass|arztbrief|verlegung/i;
+// States of a medicine, from medicines.js and medicine_lists.js.
 const LISTED = ['current', 'omitted', 'replaced', 'admission'];
 const ENDED = ['stopped', 'completed', 'lapsed', 'ended'];
 
@@ -65,6 +72,7 @@ const changeOf = (kind, medicine, earlier = []) => ({
  * @returns {Change[]}
  */
 function medicineChanges(stay, medicines) {
+  // While records of current medicines are not open, a comparison could invent changes.
   if (medicines.some(({ lacksCurrent }) => lacksCurrent)) return [];
   const atHome = medicines.filter(({ isInpatient, name, isDenial, resource }) => !isInpatient && name && !isDenial && !resource.doNotPerform).sort(inOrderOfAge);
   const before = atHome.filter((each) => wasTakenBefore(each, stay));

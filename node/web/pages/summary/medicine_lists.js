@@ -1,5 +1,14 @@
 // A medicine belongs to a dated list or to a stay. That decides whether it is current. Absence from a list never invents a stop.
 // node/formats/summary/medicine_states.py has the same rules.
+//
+// A list is the medicines of one converted document or message. derived.js reads the marks that the node has put on an
+// entry: `firstList` first stated it, and `omission` is its sender's first complete list without it. A date has `at`
+// and `until`, its first and last moment (dates.js).
+// `stateOf` in medicines.js gives an entry a state from its own elements. Its context may change that to:
+// * 'ward': an inpatient order whose stay is over or cancelled, that is too old, or that is on a list of given doses.
+// * 'omitted': a later list lacks it.
+// * 'replaced': a later list lacks it, but has another entry for its product.
+// * 'admission': it was listed at an admission, so it says what was taken before the stay.
 import { WARD_ORDER_DAYS } from '../../js/summary_definition.js';
 import { words } from '../../words/words.js';
 import { dated, isBefore, yearsOld } from './dates.js';

@@ -1,5 +1,9 @@
 // The parts of documents and HL7 v2 messages that belong to a section of the summary, unless all their facts became records.
 // Nothing in them is interpreted.
+//
+// An original's `unconverted` lists the FHIR types of which it may hold facts that became no records. Without that
+// list, it may hold any. An excerpt is a record with a part of an original's text (derived.js). An entry of the type ''
+// is a plain text, such as a message.
 import { DOCUMENT_SECTIONS } from '../../js/document_sections.js';
 import { flatten, readBlocks } from '../../js/markup.js';
 import { SECTIONS } from '../../js/summary_definition.js';
@@ -13,6 +17,7 @@ import { alike, codes as codesOf, hasCode, line, list, string, unique } from './
 /** @typedef {import('../../js/markup.js').Block} Block */
 /** @typedef {{ title: string, blocks: Block[], codes: string[], isCoded: boolean }} Passage `isCoded`: the summary has all its entries. */
 
+// The HL7 v2 segments that belong to each section.
 /** @type {Record<string, string[]>} */
 const SEGMENTS = {
   allergies: ['AL1', 'IAM'], medicines: ['RXO', 'RXE', 'RXD', 'RXG'], problems: ['DG1', 'PRB'], results: ['OBX'], devices: [], procedures: ['PR1'], immunisations: ['RXA'],
@@ -49,8 +54,10 @@ function inMessage(entry, names) {
   if (!isMessage(entry)) return [];
   const { text = '' } = entry;
   let isWanted = false;
+  // The character after "MSH" separates the fields. An NTE is a note on the segment before it.
   const lines = text.split('\n').map((segment) => segment.split(text[3])).flatMap(([name, ...fields]) => {
     isWanted = name === 'NTE' ? isWanted : names.includes(name);
+    // The first two fields of an OBX are only its number and its data type.
     const filled = fields.slice(name === 'OBX' ? 2 : 0).filter(Boolean).map((each) => (each.length > FIELD_MAX ? `${each.slice(0, FIELD_MAX)}…` : each));
     return isWanted ? [filled.join(' | ')] : [];
   });

@@ -1,4 +1,8 @@
 // Stays in hospital: which go on, and which one an order, a diagnosis or a letter belongs to.
+//
+// A stay is an Encounter of an inpatient or emergency class. It is numbered if it has a visit number (`identifier`). A
+// stay can be neither `isOver` nor `goesOn`, for example with the status 'unknown'. `isDerived` (derived.js) means that
+// the node has converted the resource from a message or a document.
 import { DISPOSITION_CODE, DISPOSITION_SYSTEMS, ONGOING_STAY_STATUSES, STAY_CLASSES } from '../../js/summary_definition.js';
 import { hasWords, words } from '../../words/words.js';
 import { dated, isBefore } from './dates.js';

@@ -8,6 +8,7 @@ const WEEKDAYS = ['mon', 'tue', 'wed', 'thu', 'fri', 'sat', 'sun'];
 const DIRECTED = /^(AC|PC|HS|PHS|WAKE)/;
 /** @type {(frequency: number, period: number, periodUnit: string) => object} */
 const every = (frequency, period, periodUnit) => ({ frequency, period, periodUnit });
+// FHIR's timing codes, each as the `repeat` that it stands for.
 const ABBREVIATIONS = new Map(Object.entries({
   QD: every(1, 1, 'd'), BID: every(2, 1, 'd'), TID: every(3, 1, 'd'), QID: every(4, 1, 'd'), QOD: every(1, 2, 'd'),
   WK: every(1, 1, 'wk'), MO: every(1, 1, 'mo'), AM: { when: 'MORN' }, PM: { when: 'AFT' }, BED: { when: 'HS' },
@@ -18,6 +19,7 @@ const ABBREVIATIONS = new Map(Object.entries({
 export function momentWords(value) {
   const moment = string(value);
   if (!/^\d{4}(-|$)/.test(moment) || !instant(moment)) return '';
+  // A FHIR date has at most 10 characters. A longer value has a time of day.
   return moment.length > 10 ? time(moment) : stated(moment);
 }
 
@@ -103,6 +105,7 @@ function codeWords(concept) {
 /** @param {Elements} timing */
 export function timingWords(timing) {
   const [code, repeat] = [timing.one('code', codeWords), timing.inner('repeat', repeatWords)];
+  // Leave the code out if the repeat begins with the same words.
   return [!`${repeat},`.startsWith(`${code},`) && code, repeat, listIn('dose.on', timing.each('event', momentWords))].filter(Boolean).join(', ');
 }
 
