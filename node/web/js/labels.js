@@ -20,6 +20,7 @@ const DOMAIN = utf8('CARETRACE/label-question/1');
 const QUESTION_BYTES = 16 * 1024;
 const TAG_BYTES = 16;
 const NONCE_BYTES = 24;
+// Marks where a question ends and its padding begins.
 const END = 0x80;
 
 /**

@@ -1,4 +1,7 @@
 // Requests to a hospital, and its answers and notices (docs/spec/messages.md). The words are sealed to their reader.
+//
+// The texts that begin with "CARETRACE/" must equal those in Python: caretrace/keys/encryption.py for the words,
+// caretrace/keys/request_text.py for a request, and node/hospital/messages/exchange.py for the list.
 import { ownCharts } from './account.js';
 import { base64, fromBase64, hex, join, parseDid, random, sha256, text, unhex, utf8 } from './bytes.js';
 import { sign } from './keys.js';

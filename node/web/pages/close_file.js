@@ -1,4 +1,7 @@
 // One step that closes a file, stops the copying into it, and asks for its erasure. `cli/commands/patient/close.py` does the same.
+//
+// A file is closed by one exclusion of everybody that also holds in emergencies (`isClosing`). The exclusion is signed
+// before the erasures are asked for. js/restrictions.js finishes the job if the node's lists were behind.
 import { LETTERS, parseDid, rawId } from '../js/bytes.js';
 import { commit, proven, provision, required, submit } from '../js/ledger.js';
 import { sendRequest } from '../js/messages.js';
@@ -14,6 +17,7 @@ import { doing, h, say, summary, sure } from './view.js';
 
 // The same as CLOSING in caretrace/protocol/consent.py.
 const ACTIONS = ['read', 'correct', 'share'];
+// A protocol version.
 const GUARDIANS_ERASE_SINCE = 5;
 const AT_ONCE = 50;
 

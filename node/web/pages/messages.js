@@ -23,6 +23,7 @@ export async function show(here) {
   const { messages, unanswered, more, withheld } = await fetchMessages(me, status, patient);
   // Without a name, a card has the end of the person's code.
   await names.lookPatients([...new Set(messages.map((each) => each.person))].filter((did) => did !== patient)).catch(() => null);
+  // New recalls come first, and then the other new messages.
   const rank = (/** @type {Message} */ { is_new: isNew, kind }) => Number(isNew) * (kind === 'recall' ? 2 : 1);
   const opened = await Promise.all(messages.sort((a, b) => rank(b) - rank(a)).map(async (message) =>
     ({ message, details: await detailsOf(me, status, message).catch(() => null) })));

@@ -8,7 +8,10 @@ import { isStanding } from './names.js';
 import { exclude } from './sharing/actions.js';
 
 const PARTICIPATION_SINCE = 7;
+// The participation clause is an inner provision whose period is a marker: it starts at this second of 1970, and lasts
+// as many seconds as the study's version. As `_CLAUSE_START_S` in caretrace/protocol/study.py.
 const CLAUSE_START_S = 7;
+// The reasons in `dormant_for` that no end of a pause undoes: she has left the study, or it has changed.
 const FINAL_REASONS = ['withdrawn', 'new-version'];
 
 /**

@@ -82,6 +82,7 @@ async function finish(here, job) {
   const sendRest = await Promise.all([SEND_REST[job.kind](), here.verify()]).then(([loaded]) => loaded, () => null);
   if (!sendRest) return null;
   try {
+    // 'repeat': only the patient can finish the job. true: it is finished, but something was left in force.
     const result = await sendRest(there, job.subject, job.untilMs);
     if (result === 'repeat') {
       askToRepeat(job);

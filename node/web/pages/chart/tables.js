@@ -14,6 +14,7 @@ export const COLUMNS = { medicines: ['medicine', 'dose', 'date', 'hospital'], re
 // A longer dosage gets the whole width below the name.
 const DOSE_LETTERS_MAX = 80;
 
+// Within a step, a line may break after a comma or a year, but not between a comma and a year.
 /**
  * Each step of a dosage begins a line. The cells of a narrative's row ("Route: oral") do not.
  * @param {string} text

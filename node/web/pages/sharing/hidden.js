@@ -1,4 +1,6 @@
 // Names what a patient's exclusions hide. A name is a promise, so an exclusion with further conditions gets none.
+//
+// An exclusion is `withheld` if a delegate is shown only a part of it. Its conditions are then unknown.
 import { listed, words } from '../../words/words.js';
 import { actorsOf, isToRead, isUnlimited } from '../names.js';
 import { labelWords, named } from '../provisions.js';

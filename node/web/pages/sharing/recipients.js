@@ -11,6 +11,7 @@ import { treatingAt } from '../provisions.js';
  */
 
 export const EVERYBODY = '*';
+// The length of the id of a care team or a study. A hospital's name has at most 32 characters.
 const ID_LENGTH = 54;
 
 /** @param {string} recipient */
@@ -41,6 +42,7 @@ export function nameOf({ names }, recipient) {
  * @returns {string[]}
  */
 export function recipientsOf(provision, inherited = [EVERYBODY]) {
+  // A role is written as "hospital/role".
   const named = actorsOf(provision).map((actor) => actor.split('/')[0]);
   let recipients = named.length ? named : inherited;
   if (provision.effect === 'deny') {

@@ -1,4 +1,6 @@
 // A code from a patient's phone: what it asks of the desk, what the clerk checks, and the hospital's signature.
+//
+// desk_rules.js explains each `Task`.
 import { encodeDid, parseDid, random, unhex } from '../../js/bytes.js';
 import { bodyOf } from '../../js/ledger.js';
 import { readCode, readHelpersCode } from '../../js/newcomer.js';
@@ -91,6 +93,7 @@ export function checkCard(here, { person, file }, code, done) {
   const isStranger = isRecovery && !person.patient;
   const link = () => same.confirming((isSame) => post(me, '/v1/patient-names', { number: person.number, patient: code.did, same_person: isSame }));
   const unlinked = h('p', { class: 'card alarm', id: 'unlinked', hidden: true }, words('desk.unlinked'));
+  // A second press, after the link has failed, must not sign the call again. A 'link' has no call.
   let isSigned = !code.body;
   const confirm = doing(async (/** @type {HTMLFormElement} */ form) => {
     if (!isSigned) {

@@ -1,4 +1,7 @@
 // The desk finds a person, or types a new one.
+//
+// A `Visitor` is a `person` from the hospital's own list of names, and their `file`, which is null without a chart on
+// the ledger. A `death` that is present but empty means that the day is not known.
 import { mrnValue } from '../../js/mrn.js';
 import { get, post } from '../../js/node.js';
 import { birthday, words } from '../../words/words.js';

@@ -1,4 +1,12 @@
 // What the desk decides without asking anybody: what a scanned code means for the chosen person, and a parent's end.
+//
+// A `Task` is what a code asks for:
+// * 'register': a new account.
+// * 'move': a patient of another hospital chooses this one.
+// * 'claim': the person takes over an unclaimed chart, which the hospital has made without an account.
+// * 'link': the hospital stores this person's records in an account that exists.
+// * 'recover': a new key replaces the old one, by a call that the code carries.
+// * 'startRecovery': the desk begins a recovery for a new key. 'confirmRecovery': it is the second check of one.
 import { mrnValue } from '../../js/mrn.js';
 import { Trouble } from '../../js/errors.js';
 

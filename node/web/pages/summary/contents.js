@@ -70,6 +70,7 @@ function resourcesIn(resource, fullUrl, inherited, depth = 0) {
   return [{ resource, fullUrl, modifiers }, ...[...attached, ...listed].flatMap((each) => resourcesIn(each, '', modifiers, depth + 1))];
 }
 
+// A record without a resource gives one entry, whose `type` is ''.
 /**
  * @param {OpenRecord[]} records
  * @param {string} now

@@ -1,4 +1,8 @@
 // Reads what a custodian writes into the records that it derives from C-CDA and HL7 v2 (docs/spec/conversion.md).
+//
+// The original is the document or message, and its sender is the system that wrote it. A `ListMark` describes one of a
+// sender's lists of medicines, allergies or diagnoses. Its `kind` is, for example, 'admission' or 'discharge'.
+// `isRelisted`: the list that lacks an entry has another one for its product.
 import { LOCAL_TIME_NOTE } from '../../js/summary_definition.js';
 import { dated } from './dates.js';
 import { codings, list, notesOf, string } from './entries.js';

@@ -1,4 +1,8 @@
 // The text that a sender has attested beside its coded entries. The newest is one click away, and in sight if the entries cannot be trusted.
+//
+// An excerpt is a record with a part of an original's text (derived.js). It is in sight if some of its facts became no
+// records, or if it is the newest of a sender with a nameless or contradicted entry, unless passages.js quotes it.
+// An 'also-sent' excerpt has text that came with a fact, but fits none of its elements.
 import { LIST_SECTIONS, SECTIONS } from '../../js/summary_definition.js';
 import { words } from '../../words/words.js';
 import { isBefore } from './dates.js';

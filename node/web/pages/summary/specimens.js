@@ -49,6 +49,7 @@ export function specimenOf({ code }, observation, specimen) {
  */
 export function sampleKey(title, observation, specimen) {
   const stated = [named(specimen?.type) || string(observation.specimen?.display), named(specimen?.collection?.bodySite), named(observation.bodySite)];
+  // Two letters are enough, and make "urine" and "Urin" one key.
   const inTitle = title.match(NAMES_SPECIMEN)?.[0].slice(0, 2) ?? '';
   return unique([inTitle, ...stated.filter((each) => !PLAIN_SAMPLE.test(each))]).join().toLowerCase();
 }

@@ -7,6 +7,7 @@ import { day, dayWords, grouped, hasCode, list, named, unique } from './entries.
 /** @typedef {Record<string, any>} Line */
 /** @typedef {{ title: string, parts: (Item | undefined)[], items: Item[] }} WrittenReport A missing part is undefined. The `items` get no other line. */
 
+// Stands for a result that the report names, but that is not among the open ones.
 const OMISSION = '[…]';
 
 /** @type {(item: Item) => boolean} */
