@@ -112,6 +112,7 @@ def generate_backup_key(file: Path, show: bool, passphrases: CliPassphraseSource
     multiple=True,
     help="Public key to encrypt the backup to: see backup key.  [the setting backup_to]",
 )
+# ``RETENTION`` turns a duration into a point in time: ``oldest_s`` is in seconds since 1970.
 @click.option("--keep", "oldest_s", type=RETENTION, default="28d", show_default=True, help="Remove older backups.")
 @click.option("--make-room", is_flag=True, help="If the disk is full, remove the oldest backups, but never the newest.")
 @click.option("--thin", is_flag=True, help="Keep only one backup an hour after an hour, and one a day after a day.")
@@ -159,22 +160,27 @@ def back_up_node(
     if only == "ledger":
         return ledger.archive(is_scheduled=scheduled, uploads=upload)
     if config.backup_ledger != "off":
+        # This creates the archive's key, so that the new set has it. It leaves its errors to ``ledger.archive``.
         ledger.prepare_set()
     now = datetime.now(UTC)
     try:
         if (require_folder or scheduled) and not folder.is_dir():
             raise CareTraceError("backup.not_found", f"{folder} is missing", hint="mount its disk, or create it")
         if scheduled or is_configured_folder(place, config, folder):
+            # Accepted is a folder that has backups, the home's first one, or a new disk that ``setup backup`` marked.
             require_accepted_folder(place, BackupFolder(folder))
         warning = _warning_of_emptied_folder(place, folder)
         made = _create(place, config, folder, recipients, now, oldest_s, make_room=make_room, thin=thin)
+        # Remove the mark of a new disk, so that a later loss of all sets is noticed.
         end_acceptance(BackupFolder(folder))
+        # With the ledger's height beside the set, ``verify`` and ``restore`` notice missing blocks.
         ledger.record_height(made.name)
         made, repaired = _upload(place, config.backup_bucket, folder, made) if upload else (made, [])
         is_same_disk = _is_on_disk_of_store(folder, place, config)
     except Exception as error:
         _record_attempt(place, None, getattr(error, "code", "system.error"))
         raise
+    # ``slot`` is the last row of the store that the set has. The node counts later records as not backed up.
     note = _record_attempt(place, int(now.timestamp() * 1000), _failure_code(made), made.slot)
     done = _report_backup(made, folder, config, repaired).with_fields(same_disk=is_same_disk, repaired=repaired)
     note = f"{warning}\n{note}".strip()
@@ -395,6 +401,7 @@ def verify_backup_folder(
         fields["records"] = opened.records
         bad = bad | opened.bad
         identities += opened.archive_keys
+        # ``vault`` names the bucket that has the large ciphertexts instead of the backup. It was not read.
         if opened.vault:
             words = f"Only the keys of the records were checked where their ciphertext is in {opened.vault}."
     if bad.keys() & set(backups.blobs()):
@@ -412,6 +419,7 @@ def verify_backup_folder(
 
 def _verify_ledger_archive(backups: BackupFolder, identities: Sequence[Identity]) -> tuple[int, dict[str, str], str]:
     """Return the height that the archive restores, its damage, and advice."""
+    # Take the newest set whose description is readable.
     newest = next((name for name, _ in backups.readable_outlines()), backups.newest())
     try:
         chain_id = bytes.fromhex(backups.load(newest).chain_id)
@@ -459,6 +467,8 @@ def build_damage_report(
 
     ``labels`` replaces the names of fields in a terminal.
     """
+    # ``restore`` and ``vault adopt`` use this too. The field "next" has the commands that follow a restore, for
+    # programs. People get them in ``words``, the advice below the report.
     labels = {"ciphertexts": "records"} | (labels or {})
     shown = format_fields((name, value) for name, value in fields.items() if name != "next")
     damage = format_table(["DAMAGED OR MISSING", "WHY"], damaged.items(), "") if damaged else None

@@ -633,6 +633,7 @@ def vote_on_proposal(
     answer = submit_if_needed(find_payload, submit) if if_needed else submit(arguments)
     if answer is None:
         return _nothing_to_do(signer.member(session).name, fetch())
+    # The vote is not committed yet: it was written to --out, or the user did not wait.
     if "decision" not in answer.fields:
         return answer
     found = fetch()
@@ -676,6 +677,7 @@ def check_quorum_after_change(status: Status, kind: str, name: str, role: str | 
     Raises:
         CareTraceError: names the unreachable validators.
     """
+    # ``kind`` is that of the change, ``name`` the member that it is about, and ``role`` the one that it gets, if any.
     before = set(status.validators)
     answering = {status.name, *(peer.name for peer in status.peers if peer.connected)}
     if status.voters:  # Older nodes do not name them.
@@ -683,6 +685,7 @@ def check_quorum_after_change(status: Status, kind: str, name: str, role: str | 
     needed_of = majority if status.engine == "raft" else quorum
     # A validator that is just restarting looks silent. If the vote needs it, it will be back, and then be missed.
     is_missed = name in answering or (bool(before) and len(before & answering) + 1 == needed_of(len(before)))
+    # From protocol version 3 on, the vote only offers the validator role.
     if role == "validator" and status.protocol_version < 3:
         after = before | {name}
     elif (role == "observer" or kind in ("remove", "succeed")) and is_missed:

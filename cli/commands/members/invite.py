@@ -1,4 +1,13 @@
-"""``caretrace members invite``: tells a hospital that wants to join which network this is."""
+"""``caretrace members invite``: tells a hospital that wants to join which network this is.
+
+Three similar names are different things:
+
+* An ``Invite`` is what a member signs: genesis, the chain of epochs, the members' addresses and a certified block.
+* A ``VerifiedInvite`` is an invite that ``load_invite`` has checked.
+* An ``Invitation`` is the text that the new hospital's ``join --wait`` prints. It lets this command connect there.
+
+A hospital's *card* has its name, public keys and addresses. The members vote on it.
+"""
 
 import os
 import time

@@ -147,6 +147,7 @@ def rotate_node_keys(
     is_at_work = proven and not is_interrupted  # The home has lost its record that these keys are appointed.
     own = _node_passphrases(session, home, node_passphrase_file)
     fresh = load_key_file(home.key_file) if is_at_work else _fresh_keys(home, name, kinds or _KINDS, own)
+    # It stays None until the checks have passed. Then it has the keys that the ledger lacks, which may be none.
     changed = None
     try:
         if differing := _await_ready(session, name, fresh, signer, proven):
@@ -156,6 +157,7 @@ def rotate_node_keys(
         changed = differing
         told = _have_appointed(session, name, fresh, signer, changed) if changed else CommandResult({})
     except BaseException as error:
+        # Errors about a passphrase or about officers arise while signing, before anything is sent.
         is_unsent = changed is None or getattr(error, "code", "").startswith(("passphrase.", "officers."))
         if is_unsent and not is_interrupted:
             # If these keys stayed, the next command would appoint them, whatever --only says then.
@@ -335,6 +337,7 @@ def await_quorum_and_sync(session: Session) -> None:
         need = standing.quorum.need
         # Attack: a member claims a height that does not exist, so that others cannot replace a stolen key.
         heights = sorted(peer.height for peer in standing.peers if peer.height is not None)
+        # So the median counts, and not the greatest height.
         middle = heights[(len(heights) - 1) // 2] if heights else 0
         if standing.height >= middle and have >= need:
             return

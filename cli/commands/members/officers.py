@@ -1,4 +1,8 @@
-"""``caretrace members officers``, ``sign`` and ``send``: a member's officers and their multi-signature files."""
+"""``caretrace members officers``, ``sign`` and ``send``: a member's officers and their multi-signature files.
+
+These officers are the keys that sign for a member, and not its privacy officers. ``transactions`` explains the file,
+and why it has several *bodies* for one transaction.
+"""
 
 import sys
 import time

@@ -391,6 +391,7 @@ def sign_quorum_recovery(
     if not yes:
         _confirm(file)
     seed = passphrases.open(key.file, key.name)["organisation"]
+    # A member that gets new keys counts as lost. If its node answers all the same, that must stop voting too.
     is_lost = node_is_gone or any(keys.name == name for keys in file.reopening.keys)
     in_flight = []
     if not is_lost:
@@ -470,6 +471,7 @@ def _stop_voting(home: Home, file: QuorumRecoveryFile, name: str) -> list[str]:
         hint = f"caretrace start {format_home_option(home.path)}; it needs no connection"
         raise CareTraceError("recovery.node_not_running", f"{name}'s node is not running", hint=hint)
     _check_node_status(before, file)
+    # ``sealed`` is the node's status once it has the reopening, and no longer votes in this epoch.
     sealed = _bring_to_node(home, file, lambda node_status: _holds(node_status, file))
     if sealed is None or sealed.height > file.reopening.height:
         # The node has committed another block in the meantime. Nothing is signed yet, so it may vote again.
@@ -560,6 +562,7 @@ def _has_adopted(home: Home, node_status: Status, file: QuorumRecoveryFile) -> b
 
 
 def _is_waiting(node_status: Status) -> bool:
+    # ``node.runtime.status`` writes this text, and the one that begins with "refused". Change both sides together.
     return node_status.recovery is not msgspec.UNSET and node_status.recovery.is_ == "waits for signatures"
 
 
@@ -649,6 +652,7 @@ def draft_quorum_recovery(
     """
     genesis = session.genesis
     epochs = session.epochs
+    # The proof of any key contains the newest certified block, so any key will do.
     head, _ = call_operation(session, STATE, OneKey("00", proof=True))
     if not (head.header and head.result and head.certificate):
         detail = "this node has no certified block, so there is nothing to recover"

@@ -112,6 +112,7 @@ class _Body(msgspec.Struct, forbid_unknown_fields=True):
 
 class _File(msgspec.Struct, forbid_unknown_fields=True):
     schema: str
+    # Three officers make at most three groups: one of three, or two of three.
     bodies: Annotated[list[_Body], msgspec.Meta(min_length=1, max_length=OFFICERS_MAX)]
     proposal: Hex | None
 
@@ -270,6 +271,7 @@ def _load(path: Path) -> MultisigFile:
 
 
 def _unsigned(body: bytes) -> Transaction:
+    # The decoder needs an envelope, so each signer gets 64 zero bytes in place of a signature.
     return decode_transaction(encode_envelope(body, [bytes(64)] * len(BODY.decode(body).signers)))
 
 
@@ -332,6 +334,7 @@ def _format_change(change: Change) -> str:
 def _format_right_change(
     change: Appoint | AssignPrefix | SetRegulator | SetTreating | SetTreatmentGround,
 ) -> str:
+    # An upgrade is proposed as a company prefix: see ``upgrades``.
     if (upgrade := proposed_upgrade(change)) and isinstance(change, AssignPrefix):
         act = "move" if change.holds else "cancel the move"
         return f"{act} to protocol version {upgrade.version} at {rfc3339_from_ms(upgrade.at_ms)}"

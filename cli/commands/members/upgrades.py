@@ -1,4 +1,8 @@
-"""Plans a protocol upgrade: validates the proposal, and finds the nodes and clients that do not support it."""
+"""Plans a protocol upgrade: validates the proposal, and finds the nodes and clients that do not support it.
+
+The ledger has no kind of proposal for upgrades. An upgrade is proposed as ``AssignPrefix``, with a GS1 company prefix
+that encodes its version and its minute (``caretrace.protocol.members.Upgrade``). Giving that prefix up cancels it.
+"""
 
 import time
 
@@ -42,6 +46,7 @@ class UpgradePlanner(ProtocolSupport):
             raise CareTraceError("upgrade.already_accepted", detail, hint=hint)
         if at_s <= time.time():
             raise CareTraceError("upgrade.too_late", "The time of the upgrade has passed.", hint="give a later --at")
+        # ``-(-a // b)`` divides and rounds up.
         return Upgrade(version, -(-at_s * 1000 // _MINUTE_MS) * _MINUTE_MS).proposed_by(self.name)
 
     def cancellation(self, version: int) -> AssignPrefix:

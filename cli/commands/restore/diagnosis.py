@@ -13,9 +13,13 @@ from node.settings.home import Home
 class RestoreCase(StrEnum):
     """What keeps a restored node out. The value is the ``diagnosis`` in the JSON output."""
 
+    # The other members refuse this node's key.
     OWN_KEYS_REPLACED = auto()
+    # Other members have replaced their keys since the backup, so this node refuses them.
     OTHER_KEYS_REPLACED = auto()
+    # Too few validators could vote, even if all absent members returned. Only a reopening helps.
     QUORUM_LOST = auto()
+    # Members that are needed do not answer. They may still come back.
     MEMBERS_UNREACHABLE = auto()
 
 
@@ -42,6 +46,7 @@ def diagnose(status: Status) -> RestoreDiagnosis | None:
         return _diagnose_keys(absent) or _unreachable(absent)
     if not has_blocks_of_peers(status) or status.quorum.have >= status.quorum.need:
         return None
+    # A peer with ``votes_lost`` cannot vote until it has a new node key, like this node.
     restored = [peer for peer in status.peers if peer.connected and peer.votes_lost]
     voters = [
         peer for peer in status.peers if peer.connected and peer.name in status.validators and not peer.votes_lost

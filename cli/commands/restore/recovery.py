@@ -1,6 +1,10 @@
 """The rest of ``restore --organisation-key``: syncs a restored node's ledger, rotates its keys, and lists losses.
 
-It runs the commands that an operator would type, so each step has the same checks and messages.
+It runs the commands that an operator would type, so each step has the same checks and messages. The node runs twice:
+
+1. With the backup's keys, until it has caught up and ``members rekey`` has replaced them. A repeated command skips this
+   if the home's node key is no longer the one in ``recovering.json``.
+2. With the new keys, for ``vault verify --fetch`` and for the list of losses.
 """
 
 import math
@@ -153,6 +157,7 @@ def recover_restored_node(
     checked = convert_response(report, VaultReport)
     lost = {each.record: each.why for each in checked.damaged} | tasks
     for alert in status.duties or ():
+        # Missing records and lost MRNs are already listed one by one.
         if alert.kind in {*LOSSES, "closed_in_doubt"} - {"records_missing", "mrns_lost"}:
             lost[alert.what] = alert.do
     end_restore_progress(home, progress)
@@ -276,6 +281,7 @@ def _running(
         progress = None
         deadline = 0.0
         why = "it does not answer"
+        # From this time on, the node counts as the only machine with its key. It is set at the first connection.
         alone_from = math.inf if must_be_alone else 0.0
         while process.poll() is None:
             status: Status | None = None
@@ -292,6 +298,7 @@ def _running(
                 return
             # Without a peer, the reasons change only as time passes.
             is_connected = status and any(each.connected for each in status.peers)
+            # Each new height, and each new reason for not being ready, starts the time limit again.
             if progress != (progress := (status and status.height, is_connected and why)):
                 deadline = time.monotonic() + REACH_S
             is_late = time.monotonic() > deadline

@@ -1,4 +1,16 @@
-"""``caretrace restore``: restores a node's home, or one file of it, from a backup."""
+"""``caretrace restore``: restores a node's home, or one file of it, from a backup.
+
+It has four modes:
+
+* ``--file`` puts one file back into the home of a stopped node.
+* ``--ledger`` restores the home, and rebuilds the ledger from the backups' archive (``ledger``).
+* ``--organisation-key`` restores the home, fetches the ledger from the other members, and rotates the node's keys
+  (``recovery``). The code calls that key ``cold``, because it is kept offline.
+* Without these options, it only restores the home's files.
+
+A restored node does not know how it voted after the backup, and could contradict itself. So it cannot vote until it
+has new keys. ``begun`` is the ``RestoreProgress`` in the home, with which a repeated command continues.
+"""
 
 import os
 import shlex
@@ -187,6 +199,7 @@ def _start_command(home: Home) -> str:
 def _restore_home(backups: BackupFolder, name: str, identities: Sequence[Identity], home: Home) -> RestoredHome:
     with Progress("restored", "records") as progress:
         restored = restore_set(backups, name, identities, home, progress.tell)
+    # The marker stays until the node has checked all its records.
     write_private(restore_marker_file(home), f"{name}\n".encode(), replace=True)
     write_restore_time(home.access_log_folder, int(time.time() * 1000))
     write_restored_status(home, backups.ledger_height(name))
@@ -255,6 +268,7 @@ def _recover(
 
     cold_passphrase = recovery.ask_key_passphrase([cold], cold.name, of_cold)
     begun = recovery.load_restore_progress(home)
+    # An earlier command has restored this home, but has not replaced its keys.
     if begun is None and ledger.has_keys_of_backup(home):
         ledger.require_stopped_home_of_set(backups, name, home)
         begun = recovery.create_restore_progress(home, name, backups.load(name).ciphertexts, {})
@@ -283,6 +297,7 @@ def _recover(
 
 def _may_lack_log_entries(name: str, backup: str) -> bool:
     """Tell whether a file belongs to the access log, and is not a month that had ended before its backup."""
+    # Apart from people.db, the log's files are named after their month, so the names sort by time.
     folder, _, file = name.partition("/")
     return folder == OWN_LOG and (file == "people.db" or file >= f"{backup_set_start_time(backup):%Y-%m}")
 

@@ -87,6 +87,7 @@ def verify_vault(session: Session, backup: Path | None, fetch: bool, erased_too:
     else:
         query = ""
     report = run_node_job(session.node, VERIFY_VAULT.path() + query, "verified", "records")
+    # The node's job has ended early, and this field has the reason.
     if "stopped" in report:
         raise CareTraceError(
             "vault.unreachable", f"the vault cannot be used: {convert_response(report, StoppedJob).stopped}"
