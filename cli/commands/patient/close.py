@@ -1,4 +1,14 @@
-"""``caretrace patient close``: excludes all access to a chart, stops its EHR sync, and requests its erasure."""
+"""``caretrace patient close``: excludes all access to a chart, stops its EHR sync, and requests its erasure.
+
+``node/web/pages/close_file.js`` does the same on the patient's pages, so change both together.
+
+The exclusion comes first, because it also stops hospitals from copying new records into the chart. The erasures are
+then requested until the list has no new record.
+
+``ward`` is the patient if a guardian signs, and else None. The owner of an *activated* chart signs for it as its
+delegate, so that is a ward too. A *linked* chart has another key of hers. Her other charts are *uncovered*: the command
+only names them (``caretrace.client.own_charts``).
+"""
 
 import shlex
 
@@ -83,6 +93,7 @@ def close_chart_and_request_erasure(
     count = sum(len(each["erasures"]) for each in (fields, *others))
     text = format_fields((fields | {"erasures": f"{count} asked for"}).items())
     # A guardian gets no list of charts, and another hospital's node may know of none.
+    # Without any known chart, the gaps of the record list may still show that there is a linked one.
     listed = [] if any(account) else list_records(session, did, **build_listing_auth_query(session, key, did)).gaps
     gaps = [each for each in listed if each.cause == "linked"]
     left = [*map(describe_uncovered, account.uncovered), *(each.words() for each in gaps)]
@@ -157,6 +168,7 @@ def _unerased(session: Session, patient: str) -> list[str]:
 
 
 def _closed_to(session: Session, key: Key, records: list[str]) -> set[str]:
+    # A guardian does not erase what they may not read. FAMRQT, "family requested", is the purpose of their reads.
     question = Check(requester=encode_did(key.did), purpose="FAMRQT", records=tuple(records))
     refused = call_operation(session, CHECK_READS, question)[0].refused
     return {each.record for each in refused if each.code == "consent.denied"}
@@ -175,6 +187,7 @@ def _closing_exclusion(session: Session, patient: str) -> str | None:
             said.provisions,
         ]
         limits += [said.period.start, said.period.end, said.days.start, said.days.end]
+        # Only an exclusion without any limit closes a chart. A ``withheld`` one may have limits that are not shown.
         is_whole = said.actions == [*CLOSING.actions] and not any(limits) and not each.withheld
         if each.kind == "exclusion" and each.status == "active" and each.emergency and is_whole:
             return each.consent

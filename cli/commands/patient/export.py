@@ -99,6 +99,7 @@ from node.hospital.access_log.entries import LogMismatchError
 # --- The exported chart -----------------------------------------------------------------------------------------------
 
 
+# HL7's purpose of use "patient requested".
 _OWN_REQUEST = "PATRQT"
 _GAPS_FILE = "INCOMPLETE.txt"
 _WITHHELD_FILE = "WITHHELD.txt"
@@ -117,6 +118,7 @@ def _folder_of(export: Path, chart: str) -> Path:
     return folder
 
 
+# ``scripts/verify_export.py`` reads these files, and the README explains them. Change both with a name or a form.
 class ChartExporter:
     """The folder of one patient's chart."""
 
@@ -165,6 +167,7 @@ class ChartExporter:
 
     def write_matched_trails(self, account: PatientAccount) -> None:
         """Verify the trails of the patient's charts whose records are not exported, and write their proofs."""
+        # ``OwnChart`` defines the statuses. A pass, signed with this key, shows the node that the patient asks.
         for chart in (each.patient for each in account.uncovered if each.patient and each.status != "linked"):
             passes = [sign_pass(self._session, self._key, self._patient)]
             found = verify_matched_trail(self._session.asking_as(chart), chart, {}, passes)

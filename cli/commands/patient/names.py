@@ -348,6 +348,7 @@ def verify_patient_identity(
     Raises:
         CareTraceError: it is about somebody else, or nobody has confirmed the patient.
     """
+    # ``who`` is the patient as the user has typed it. Without ``keep``, as in a dry run, nothing is stored or asked.
     if confirm and confirm not in {Mrn.parse(mrn).value for mrn in bundle.numbers}:
         raise CareTraceError("patient.another", f"the file is about {bundle.person}, not about {confirm}")
     if not bundle.numbers:

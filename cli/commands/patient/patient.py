@@ -1,4 +1,12 @@
-"""``caretrace patient``: patients, their hospital, and who acts for them."""
+"""``caretrace patient``: patients, their hospital, and who acts for them.
+
+A *delegate* acts for a patient who has chosen them. A *guardian* is a delegate whom hospitals have attested, for a
+patient who cannot sign. A *link* says, encrypted, that two DIDs are one person's. A *sponsored* transaction is also
+signed by the node's member, or only by it if the key is None.
+
+Two hospitals attest a guardian through a file. The first signs and writes it. The second signs last and sends it, and
+so is the transaction's ``payer``.
+"""
 
 import shlex
 import time
@@ -437,6 +445,7 @@ def appoint_guardian(
     birthday needs --seen court-order.
     """
     unclaimed.require_second_signer_options(second, file)
+    # With --second, neither of the two may be given. Without it, both must be.
     if (seen is None, checked_by is None) != (second is not None,) * 2:
         detail = "give either --second and --for-second, or --seen and --checked-by for a patient without a key"
         raise usage_error(detail, "caretrace patient appoint-guardian --help")

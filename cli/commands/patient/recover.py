@@ -1,4 +1,12 @@
-"""``caretrace patient recover``: gives a new key to a patient who has lost theirs."""
+"""``caretrace patient recover``: gives a new key to a patient who has lost theirs.
+
+1. The patient chooses *parties* in advance: people, and at most one hospital's registration desk.
+2. One party *starts* a recovery by naming the new key.
+3. A party of another member *confirms* the same key. From then on, the old key has seven days to object.
+4. The new key *finishes* the recovery. The DID stays the same.
+
+The ledger enforces these rules, in ``node.ledger.contracts.people``.
+"""
 
 from dataclasses import replace
 from typing import Any
@@ -92,6 +100,7 @@ def choose_key_recovery_helpers(
         raise usage_error(detail, "name two people with --party")
     if desk and len(parties) >= _PARTIES_MAX:
         raise usage_error(f"beside --desk, name at most {_PARTIES_MAX - 1} people")
+    # On the ledger, a desk is a party like a person, and is named by its member's organisation key.
     desks = [from_hex(fetch_member(session, desk).organisation_key)] if desk else []
     arguments = SetRecovery((*(parse_did(find_did(session, party, by_whole_name=False)) for party in parties), *desks))
     chosen = submit_payload(
@@ -215,9 +224,11 @@ def attest_at_desk(
     key. If there are none, another hospital does, with this command.
     """
     chart = find_chart(session, patient)
+    # The MRN may name a chart without a key, while the key is recovered for the same person's matched chart.
     if chart.unclaimed and chart.accounts_to_recover:
         chart = find_chart(session, chart.accounts_to_recover[0])
     key = find_did(session, new_key, by_whole_name=False)
+    # Somebody else has named this key, so this desk confirms it. Otherwise it starts a recovery.
     is_second = key in (chart.keys_to_confirm or ())
     if not (chart.desk_recovery or is_second):
         code = "recovery.desk_not_chosen"

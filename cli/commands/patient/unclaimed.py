@@ -1,4 +1,14 @@
-"""Commands for patients whom the hospital registers without a key: their objection, and the claim of their chart."""
+"""Commands for patients whom the hospital registers without a key: their objection, and the claim of their chart.
+
+Such a chart is *unclaimed*. To *claim* it is to bind the patient's own key to its DID. On the ledger, that is the
+transaction that also finishes the recovery of a lost key, ``FinishRecovery``.
+
+The new key signs it, and so does the hospital after an identity check. If another hospital has the patient's chart or
+records, a second one must check and sign too. The signers are then, in this order: the new key, the first hospital, and
+the second, which sends it. The file between them has only the first hospital's signature.
+
+An *objection* is an opt-out under an MRN. It is not on the ledger, and counts only at this hospital.
+"""
 
 import shlex
 import time

@@ -16,6 +16,8 @@ from cli.options import current_os_user_name, with_read_only_session
 from cli.summary import format_count
 from node.formats.fhir.mrn import Mrn
 
+# What the desk is asked, by the ``kind`` of a task. ``WorklistTask`` defines the kinds and their decisions.
+# The desk's pages have their own texts, in ``node/web/words/desk_en.js`` and ``desk_de.js``.
 _QUESTIONS = {
     "overlay": (
         "The EHR reports another person under this MRN. If they differ, repair the EHR first. "

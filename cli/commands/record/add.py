@@ -162,6 +162,7 @@ def _with_guesses_from(name: str, filed: Classification) -> Classification:
     guesses = guess_from_file_name(name, {*filed.categories, *filed.labels})
     return replace(
         filed,
+        # Genetics is a category. All other guessed topics are sensitivity labels.
         categories=sort_strictest_first((*filed.categories, GENETICS)) if GENETICS in guesses else filed.categories,
         labels=(*filed.labels, *(topic for topic in guesses if topic != GENETICS)),
         guessed_labels=(*filed.guessed_labels, *guesses),
@@ -178,6 +179,7 @@ def _classify(path: Path, stated: ClassificationHints) -> Classification:
     try:
         with path.open("rb") as file:
             resource = read_stream_as_resource(iter(partial(file.read, 1 << 20), b""))
+        # The result is not needed. This only refuses an attachment that cannot be parsed.
         if resource is not None:
             embedded_documents_in(resource)
     except FhirError as error:
@@ -235,6 +237,7 @@ def _add_one(
         notes.append(describe_duplicate(made.duplicate_of))
     converted = await_conversions(session, [made.record]) if made.converts and made.record and session.waits else []
     remarks = conversion_notes(converted)
+    # Without --again, the node amends a record only if this file replaces one whose content it has lost.
     if (lost := made.amends) and "again" not in query:
         added = with_summary_sentence(added.with_fields(amends=lost), lambda: "The file replaces a lost record.")
         notes.append(f"it becomes the next version of the lost record {lost}: category, date and length match")

@@ -89,7 +89,9 @@ from node.formats.fhir.patient_matching import (
 OTHER_FILES_HINT = "store other files with caretrace record add, and import each subfolder by itself"
 _BUNDLE_BYTES_MAX = 64 << 20
 _LINES = (".ndjson", ".jsonl")
+# The first bytes of gzip, zip, 7z and RAR files.
 _COMPRESSED = (b"\x1f\x8b", b"PK\x03\x04", b"7z\xbc\xaf", b"Rar!")
+# Formats for ``record add``: the name for the error, the category that it suggests, and the test.
 _SINGLE_FILES: tuple[tuple[str, str, Callable[[bytes], bool]], ...] = (
     ("a DICOM file", "imaging", is_dicom),
     ("a PDF", "document", lambda content: content.startswith(b"%PDF-")),
@@ -97,6 +99,7 @@ _SINGLE_FILES: tuple[tuple[str, str, Callable[[bytes], bool]], ...] = (
 _WHOLE = ("document", "message")
 """Bundles that belong together: within another Bundle each of them is one record."""
 _WRAPPER_DEPTH_MAX = 8
+# The ``kind`` of an HL7 v2 message. All other kinds are FHIR resource types.
 _HL7_MESSAGE = "HL7v2"
 # An import looks at one CDA document several times in a row.
 _parse_last_xml = lru_cache(1)(xml_to_resource)
@@ -697,6 +700,7 @@ def _newest(resources: Sequence[ClassifiedResource]) -> list[ClassifiedResource]
             )
         )
         before = kept.get(name)
+        # "newer" or "older", or empty if their versions do not tell. Then both are kept.
         order = compare_versions(before.facts, facts) if before else ""
         if before and order:
             older, newer = (before, resource) if order == "newer" else (resource, before)

@@ -135,9 +135,11 @@ def erase_record(
     elif related:
         click.echo(f"{_describe_related(related)}. Those stay; erase each with this command.", err=True)
     erasures = [_fetch_erasure(session, version) for version in versions]
+    # ``also_stored_as`` are older records that have the same document.
     left_behind = [] if only else sorted({old for each in erasures for old in each.also_stored_as or ()} - {*versions})
     versions = [*versions, *left_behind]
     asked = [each.record for each in erasures if each.status == "not-requested"] + left_behind
+    # If all is requested already, the request is sent again, and the ledger answers it. --forget needs no new request.
     asked = asked or ([] if forget else [record])
     if asked and may_ask:
         _confirm_erasure(record, known, len(asked))

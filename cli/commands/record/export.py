@@ -77,10 +77,12 @@ def export_records(
     case = resolve_id_prefix(session, IdKind.CASE, case_id) if case_id else None
     results = dict[str, RecordFile | FailedRecordFetch]()
     for chart, records in selection.charts.items():
+        # An emergency covers one chart, so a matched chart needs its own.
         own_case = _find_open_case(session, key, chart) if case and chart != did else case
         reads = BatchRecordReader(session, key, out.joinpath, purpose, own_case)
         read = _fetch_records(reads, records) if code or own_case else {}
         read = {record: each for record, each in read.items() if not _is_raw_message(each)}
+        # A matched chart of which nothing may be read is one gap, and not a failure for each record.
         if chart != did and all(
             isinstance(each, CareTraceError) and each.code == "consent.denied" for each in read.values()
         ):

@@ -70,8 +70,11 @@ _SINGLE_RECORDS_MAX = 16
 _UNREAD_SHOWN_MAX = 10
 _AGAIN = "run the command again: it does not add a record twice"
 _NEW = "new"
+# By the node's answer (``IdentityVerdict``). "different" is shown as "added". "nothing" gets no row: the entry was
+# entered in error, and the hospital has no record of it.
 _NOW = {"same": "was here", "older": "a later version is here", "erased": "erased by the patient", "ask": "question"}
 _AMENDS = {"corrected": "corrects", "withdrawn": "withdraws"}
+# The summary's columns, by the texts of ``_Row.now``. Change both together.
 _COUNTED_AS = {
     "corrects": "corrections",
     "withdraws": "withdrawn",
@@ -264,8 +267,11 @@ def _add(session: Session, bundle: PatientBundle, sending: _Sending, rows: list[
     session.require_same_network()
     session.member_of(sending.query["patient"])  # For a stranger, the node would only name the missing right.
     pairings = _pairings(session, resources, sending)
+    # By the names with which entries refer to each other: the stable id of the entry's record.
     records = dict[str, str]()
+    # Whether the ledger has committed a record of this import.
     is_permitted = False
+    # Entries with the same bytes share the row of the first.
     by_content = dict[bytes, _Row]()
     is_joint = session.status.protocol.version >= 2
 
@@ -334,6 +340,7 @@ def _send(session: Session, stated: list[dict[str, Any]], sending: _Sending) -> 
     content = stated[0]["content"]
     if len(content) <= _BATCH_BYTES_MAX:
         body = msgspec.msgpack.encode(stated)
+        # With ``go_on``, the node stores the other entries if some are unclear or erased.
         query = sending.query | {"several": "true", "go_on": "true"}
         return _for_each(
             session.node.upload(FILE_RECORDS.path(), BytesIO(body), len(body), FiledRecords, **query).records, stated

@@ -1,4 +1,9 @@
-"""``caretrace record review``: finds and corrects misclassified, duplicated and wrongly merged records."""
+"""``caretrace record review``: finds and corrects misclassified, duplicated and wrongly merged records.
+
+It looks for two kinds of mistake. A *misfiled* record has categories, dates or labels that do not match its content. A
+*mixup* is a mistake between records, such as a duplicate. The node corrects a ``sure`` mixup by itself. Any other needs
+a person's decision, such as ``--join`` or ``--split``.
+"""
 
 import time
 from collections.abc import Sequence
@@ -36,6 +41,7 @@ from cli.options import decided_by_option, with_transaction_session
 from cli.progress import Progress
 from cli.summary import StatusMark, format_count
 
+# These refusals are no failures: the record was corrected or erased after it was listed.
 _DONE_MEANWHILE = ("record.amended_before", "record.erased")
 
 
@@ -68,6 +74,7 @@ class _MisfiledRecord(MisfiledRecord, kw_only=True):
 def _mixup_advice(mixup: MixedUpRecord) -> str:
     if mixup.corrected or mixup.sure:
         return "corrected" if mixup.corrected else "not corrected"
+    # ``IngestMistake`` in ``node.hospital.records.corrections.misfiled`` defines the kinds.
     steps = {
         "double": f"if it is one, add --correct --join {mixup.record}",
         "moved": f"if it is the other patient's, add --correct --join {mixup.record}",

@@ -54,6 +54,7 @@ class RecordSelection:
     def refusal(self) -> str:
         """The code with which a part of the request is refused without a read; empty if none is."""
         for gap in self.listed.gaps:
+            # These two causes of a gap are also error codes, with "record." before them.
             if gap.cause in ("not_released", "in_doubt"):
                 return f"record.{gap.cause}"
         return "consent.denied" if self.not_granted else ""
@@ -116,9 +117,11 @@ class _ChartLister:
             return self._list_chart(chart)._replace(limits=())
         if self._session.caller:  # Only the node's socket lists more than the reader may have.
             return self._list_chart(chart)
+        # With ``export``, the node leaves out the records that the ledger refuses this reader.
         permitted = self._list_chart(chart, export="true")
         if _current_records(permitted, self._categories):
             return permitted
+        # Nothing is permitted. List the records all the same: the attempt to read one gives the reason, and a trace.
         self.refused.add(chart)
         return list_records(self._session, chart, **build_listing_auth_query(self._session, self._key, chart))
 

@@ -1,4 +1,11 @@
-"""``record get --study``: writes the de-identified view of a record, without names, identifiers or free text."""
+"""``record get --study``: writes the de-identified view of a record, without names, identifiers or free text.
+
+What the researcher gets depends on the custodian's response to a request for the record's key:
+
+* It refuses with ``study.view_only``. Then it builds and signs the view, which the ledger's commitment does not cover.
+* It releases the key, from protocol version ``EXPORT_SINCE`` on. Then names are permitted, and the record is written.
+* It releases the key before that version. Then this command decrypts the record in memory, and builds the view.
+"""
 
 import time
 from collections.abc import Callable, Mapping
