@@ -160,6 +160,7 @@ def _describe_matched_charts(session: Session, chart: str) -> list[str]:
 
 
 def _brief_row(row: list[object]) -> list[object]:
+    # The cells of ``_access_row``, in its order.
     time, count, who, member, record, category, purpose, result, thing = row
     what = " ".join(str(each) for each in (category, record, purpose and f"for {purpose}") if each and each != "-")
     times = f" ({count} times)" if count not in (None, 1) else ""
@@ -201,6 +202,7 @@ def _format_access_state(each: AccessLine) -> str:
         return f"{calls.get(each.action, '')}denied: {format_refusal(str(each.code))}"
     if each.unreachable_since:
         return f"{state}: {each.custodian} is unreachable since {each.unreachable_since}"
+    # ``node.ledger.views.access`` sets the states. Any other that gets here is a verdict on an emergency.
     said = {
         "added-again": "added again after an erasure",
         "permitted": f"permitted until {each.until}, not served yet",

@@ -103,6 +103,7 @@ from node.formats.fhir.audit_event import audit_event_bundle
 # --- caretrace audit --------------------------------------------------------------------------------------------------
 
 
+# The kinds for --without, by the part of a method's or an event's name before the dot.
 _NOUNS = {
     "identity": "people",
     "recovery": "people",
@@ -236,6 +237,7 @@ def show_patient_trail(
     is_with_accesses = looks or (wants_accesses and form in ("table", "json"))
     if is_with_accesses:
         report = _fetch_accesses(session, history, query, trail["entries"], proved, is_required=looks)
+    # A terminal gets the accesses from hospitals' logs among the trail's rows. Others get them as a second list.
     is_one_table = is_brief() and not (looks or unfold)
     accesses = [*accesses_beside_trail(session, report, trail["entries"])] if report and is_one_table else []
     subject = f"{session.wallet.shown(did)}'s trail"
@@ -307,6 +309,7 @@ def _fetch_accesses(
 
 def _with_proof_of_trail(listed: CommandResult, shown: CommandResult, form: str) -> CommandResult:
     """Add to a list of accesses what was proved of the trail, without the trail's entries."""
+    # ``_proved_trail`` puts what it has proved in the last paragraph of a table, and else in the note.
     proved = shown.text.rpartition("\n\n")[2] if form == "table" else shown.note
     fields = {name: value for name, value in shown.fields.items() if name != "entries"} | listed.fields
     return replace(listed, fields=fields, note=f"{listed.note}\n{proved}".strip(), exit_code=shown.exit_code)
@@ -486,6 +489,7 @@ def _by_person(openings: Iterable[AnnotatedTrailEntry]) -> list[_EmergencyCount]
 def _member_finding(entry: AnnotatedTrailEntry, names: set[str], now: str) -> str | None:
     if entry.outcome != "ok":
         return "refused"
+    # "hold-record" is a copy at a member. ``names`` are the audited member and those that it has taken over.
     if entry.action not in ("read", "hold-record"):
         return None
     if entry.action == "read" and not entry.served:
@@ -541,6 +545,7 @@ def find_irregularity(entry: TrailLine, now: str) -> str | None:
     if entry.outcome != "ok":
         return None
     if entry.action == "read" and entry.until and entry.until < now:
+        # ``access.disclosed`` permits and serves a read in one transaction.
         is_disclosure = entry.served_transaction == entry.transaction  # Nobody confirms a disclosure.
         if not entry.served:
             return "not-served"
@@ -696,6 +701,7 @@ def list_disclosures(
     until = str(period["to"] or max([found.time, *(each.time for each in further.exports)]))
     if further.exports:
         lines = sorted([*lines, *further.exports], key=lambda line: line.time)
+    # One entry for each disclosure that was served in the period. ``why`` has the exemption of each, or None.
     served = {
         (line.served_transaction, line.record, _log_line(line)): line
         for line in filter(None, map(_as_disclosed, lines))
@@ -778,10 +784,12 @@ def _as_read(entry: AnnotatedTrailEntry) -> Json:
 
 def _exemption(entry: AnnotatedTrailEntry, unjustified: set[str], *, is_authorised: bool) -> str | None:
     """Return the rule that exempts a read, if there is one."""
+    # The results are keys of ``_EXEMPTIONS``. ``for_`` is set if a delegate has acted.
     if entry.actor == entry.patient or entry.for_:
         return "individual"
     if entry.member == entry.custodian:
         return "same-member"
+    # This comes before the purposes, because an emergency's purpose would exempt it as treatment.
     if entry.case in unjustified:
         return None
     if entry.action == "hold-record":

@@ -69,10 +69,13 @@ class _EntrySender:
     session: Session
     source: str
     dry_run: bool
+    # The first entries, for the preview of a dry run.
     first: list[Access] = field(default_factory=list)
+    # MRNs that the log knows in another form.
     shortened: set[str] = field(default_factory=set)
     unknown_mrns: Counter[str] = field(default_factory=Counter)
     has_checked_mrns: bool = True
+    # How many entries the log had already.
     known: int = 0
     failure: str = ""
 
@@ -193,6 +196,7 @@ def _read_log(
 
             # With other settings a file gives other entries, so it is another delivery.
             key = sha256(msgspec.json.encode([digest, part.sheet, sender.source, settings])).digest()
+            # A delivery's number has 48 bits, and is never 0.
             imported = ImportedFile(int.from_bytes(key[:6]) or 1, sanitise_text(f"{file.name} {part.sheet}"))
             intake = AuditEventIngester(sender.source, counting, lambda: round(time.time() * 1000), sender.owners)
             delivery = AuditFileReader(part.read, settings)

@@ -95,6 +95,7 @@ def _possible(
     since = str(period_query(from_s, None)["from"])
     question = msgspec.convert({"study": entries[0].study, **period}, TrailOfStudy)
     for export, _ in iter_list_entries(session, STUDY_EXPORTS, question, ListedExport):
+        # Her entry for this request is the first at or after its time.
         own = next((each for each in entries if each.time >= export.time), None)
         has_begun_before = did in export.patients and own is not None and own.time < since
         if did in export.possible or has_begun_before:
@@ -107,6 +108,7 @@ def _logged(look: EhrLook, entries: Sequence[AnnotatedTrailEntry]) -> Iterator[E
     """Yield a logged export. The log does not name the study, so if several fit, each is possible."""
     # The custodian's clock may be a little behind the ledger's.
     near = [each for each in entries if abs(datetime.fromisoformat(look.time) - each.at) <= FETCHABLE] or [*entries]
+    # Prefer the entries before the export, and then those of the same leader. A filter that leaves none is skipped.
     earlier = [each for each in near if each.time <= look.time] or near
     named = [each for each in earlier if each.actor_name and each.actor_name == look.actor_name] or earlier
     newest = {each.study: each for each in named}

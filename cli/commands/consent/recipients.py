@@ -46,6 +46,7 @@ def revoke_by_recipient(session: Session, to: str, patient: str | None, signer: 
         "also_ended_for": revoked.also_ended_for,
         "other_grounds": None if grounds is None else [asdict(ground) for ground in grounds],
     }
+    # An empty list means that nothing else lets them read. None means that the node did not say, so it gets a warning.
     mark = StatusMark.GOOD if grounds == [] else StatusMark.WARNING
 
     def summary() -> Summary:

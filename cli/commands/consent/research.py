@@ -1,4 +1,12 @@
-"""``caretrace consent research``: a patient's standing rule for studies."""
+"""``caretrace consent research``: a patient's standing rule for studies.
+
+The *rule* names a kind of research in terms of the Data Use Ontology (DUO). The patient takes part in each approved
+study that matches it. She can also give one study a consent, which does not depend on the rule.
+
+From protocol version 3 on, a new rule is encrypted ("sealed"), because it can reveal a disease. The ledger cannot read
+it, so the patient's hospital does the matching, and this command does the validation. ``cli.encrypted_research``
+encrypts and decrypts. ``PatientResearch`` defines the lists of studies, such as ``consented`` and ``paused``.
+"""
 
 import shlex
 import time
@@ -225,6 +233,7 @@ def end_rule(session: Session, patient: str | None, who: str | None) -> CommandR
             click.echo(printable(f"note: cannot list the studies that you leave: {error.message}"), err=True)
 
     consents = StudyConsents(session, key)
+    # A rule of None ends the rule. It is left out only if she has no rule, and there are consents to end.
     ending = SetResearchRule(None) if has_rule or not consents.studies else None
 
     def left(committed: Receipt) -> dict[str, object]:

@@ -1,4 +1,8 @@
-"""Warns where a research rule, a consent to a study, an exclusion and a withdrawal override or outlast each other."""
+"""Warns where a research rule, a consent to a study, an exclusion and a withdrawal override or outlast each other.
+
+``PatientResearch`` defines the lists that decide. In short: a ``consented`` study may read single records, an
+``excluded`` one gets nothing, and a ``paused`` one is closed, but has the patient again if a board resumes it.
+"""
 
 from caretrace.answers.study import PatientResearch
 from caretrace.client.errors import CareTraceError

@@ -55,6 +55,8 @@ from node.formats.fhir.mrn import Mrn
 from node.formats.fhir.patient_matching import name_tokens, preferred_mrn
 from node.hospital.access_log.entries import flag_mistaken_entries
 
+# By the node's code for a gap: the checks that could not run, and after the colon why. The pages have their own texts
+# for these codes and for ``_REASONS``, in ``node/web/words/officer_en.js`` and ``officer_de.js``.
 _GAPS = {
     "no-staff": "address, colleague, oneself: no table of staff was imported",
     "staff-unknown": "address, oneself: the user is not in the table of staff",
@@ -72,6 +74,7 @@ _PROBLEMS = {
     "chain": "the review before it was changed or removed",
     "verdict": "a verdict was changed or removed",
 }
+# Why a chart access is suspicious. Most compare the user with the patient, or with the user's peers.
 _REASONS = {
     "oneself": "own chart",
     "address": "same address",
@@ -155,6 +158,7 @@ def _ask(
     **more: Any,
 ) -> tuple[A, Json]:
     click.get_current_context().meta[_ZONE] = hospital_zone(session)
+    # The period includes the whole of its last second.
     period = {"from_ms": from_s and from_s * 1000, "until_ms": until_s and until_s * 1000 + 1000}
     given = {key: value for key, value in period.items() if value is not None}
     return call_operation(session, operation, operation.question(**given, **more, by=by or current_os_user_name()))
@@ -310,6 +314,7 @@ def _accounts(session: Session, people: Iterable[str], by: str) -> list[str]:
     for text in people:
         found = _ask(session, operations.ACCOUNTS, by, text=text)[0].accounts or _in_wallet(session, text, by)
         names = {frozenset(name_tokens(each.name)) for each in found}
+        # Accounts count as one person's only if they have the same name, and each is in another log source.
         if len(names) > 1 or len({each.source for each in found}) < len(found):
             choices = "; ".join(f"{each.key} ({each.name or 'no name'})" for each in found[:10])
             raise usage_error(f"{text!r} matches several people", f"give one or more of these: {choices}")

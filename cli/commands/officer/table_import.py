@@ -199,6 +199,7 @@ def _send_rows(session: Session, kind: str, rows: Sequence[TableRow], *, replace
     done = 0
     with Progress("stored", "rows") as progress:
         for batch in _batches(_by_birth(rows)):
+            # Only the first batch replaces, or each would remove the one before it.
             body = {kind: batch, "replace": kind if replaces and not done else ""}
             stored = session.node.post(STORE_TABLES.path(), body, StoredTables)
             refused += stored.refused

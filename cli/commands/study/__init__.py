@@ -1,7 +1,7 @@
 """``caretrace study``: research studies.
 
-``study`` has the commands, and ``terms`` the DUO and MONDO options. ``export`` fetches a study's data set, and
-``tables`` writes its files.
+``study`` has the command group, and ``terms`` the DUO and MONDO options. ``data`` gives a researcher participants and
+the data set, and returns results.
 ``plans`` reads what a researcher proposes, and ``amend`` proposes a next version. ``leaving`` ends a patient's consents
 to studies.
 """

@@ -78,6 +78,7 @@ def amend_study(
     old, _ = call_operation(session, STUDY, OneStudy(found))
     terms = StudyTerms(
         permission=parse_duo_term(permission or _code(old.permission)),
+        # A new --permission does not keep the old diseases.
         diseases=tuple(map(parse_mondo_term, diseases if diseases or permission else old.diseases)),
         modifiers=tuple(map(parse_duo_term, _typed_or(modifiers, [*map(_code, old.modifiers)]))),
         categories=tuple(map(parse_category, categories or old.categories)),
@@ -112,6 +113,7 @@ def _warnings(old: Study, new: Study) -> Iterator[str]:
         running = _by_option(old)
         waiting = _by_option(old.amendment)
         proposed = _by_option(new.amendment)
+        # The waiting amendment had changed these options, and the new one has the running version's values again.
         dropped = [option for option in running if waiting[option] != proposed[option] == running[option]]
         if old.asks_again and not new.asks_again:
             dropped.append("--ask-again")

@@ -1,4 +1,13 @@
-"""The commands of ``caretrace study`` that give a researcher participants and data, and return results."""
+"""The commands of ``caretrace study`` that give a researcher participants and data, and return results.
+
+A participant is *named* if the ledger links her with the study, such as by a public research rule. One with an
+encrypted ("sealed") rule may be *unnamed*: then only her hospital tells the researcher of her. To *pull* is to list the
+participants, by a transaction for each page.
+
+A *pointer* is the location of the results, encrypted to one participant. A named one gets a transaction of her own.
+Those of the unnamed are shuffled and padded with dummies, so that the ledger shows neither who they are nor their exact
+number. So ``results`` tries each of these pointers with the patient's key.
+"""
 
 import shlex
 from collections.abc import Iterator, Mapping
@@ -55,6 +64,7 @@ from cli.options import (
 )
 from cli.summary import StatusMark, format_count, format_local_time
 
+# What encryption adds to the location: a public key of 32 bytes, and a tag of 16.
 _SEAL_BYTES = 48
 
 _researcher = click.option("--as", "who", metavar="NAME", help="The study's researcher.  [the only key in the wallet]")

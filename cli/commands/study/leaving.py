@@ -1,4 +1,7 @@
-"""Ends a patient's consents to the studies that they leave, together with the withdrawal or the end of their rule."""
+"""Ends a patient's consents to the studies that they leave, together with the withdrawal or the end of their rule.
+
+``node/web/pages/study_consents.js`` does the same on the patient's pages, so change both together.
+"""
 
 import time
 from dataclasses import replace
@@ -20,7 +23,9 @@ from cli.layout import short_id
 from cli.lookup import grantees
 from cli.writing import ResultFields, await_commit_result, with_summary_sentence
 
+# A study that cannot use a consent for one of these reasons needs no exclusion (``DormantRecipient``).
 _FINAL_REASONS = ("withdrawn", "new-version")
+# The ledger's refusals if the rule, the participation or the consent has ended before.
 _NOTHING_TO_END = ("research.no_rule", "study.already_withdrawn", "consent.already_revoked")
 
 
