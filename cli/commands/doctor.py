@@ -1,4 +1,11 @@
-"""``caretrace doctor``: diagnoses a node, even one that does not start."""
+"""``caretrace doctor``: diagnoses a node, even one that does not start.
+
+Each check yields a *finding*, which is "good", "doubtful" (a warning) or "bad" (a fault, and exit code 8). A running
+node reports its own problems as *conditions*, and these become findings with a ``code``. They overrule a "good" finding
+about the same subject. If the node is stopped or does not answer, the command makes the checks itself.
+
+``setup`` and ``web`` use ``diagnose_node`` too. ``cli.diagnostics`` has the checks of disks and connections.
+"""
 
 import os
 import time
@@ -50,6 +57,7 @@ from node.settings.home import Home, load_config
 from node.settings.membership import load_genesis
 from node.settings.running import running_settings_file
 
+# The conditions that a node may report if it still runs with keys that were replaced.
 _CAUSED_BY_OLD_KEYS = ("key_refused", "keys_replaced", "no_quorum", "not_voting", "reopening", "stalled", "starting")
 
 
@@ -159,6 +167,7 @@ def _machine(home: Home, config: Config, status: Status) -> Iterator[DiagnosticF
     from node.runtime.machine_checks import check_announced_addresses, check_machine, check_mail_server, check_release
 
     other_release = list(check_release(status.release or FIRST_PROGRAMS[0]))
+    # The node's release is too old to report conditions.
     if status.conditions is UNSET:
         yield from _machine_without_node(home, config)
         yield from check_announced_addresses(home, config, config.advertise)

@@ -1,4 +1,14 @@
-"""``caretrace join``: joins the founders of a new network, or a network that exists."""
+"""``caretrace join``: joins the founders of a new network, or a network that exists.
+
+An *invitation* is a short text that lets two commands connect. An *invite* is the signed file that describes a network
+(``members invite``). So there are three ways in:
+
+* With the invitation of ``found --wait``, typed or in a file, this hospital becomes a founder.
+* With ``--wait``, it prints an invitation, and a member connects and delivers the invite.
+* With the file of an invite, it uses a home that ``init`` has made.
+
+An invite admits nobody. The members still vote on this hospital's *card*, which has its public keys.
+"""
 
 import os
 from dataclasses import asdict

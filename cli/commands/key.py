@@ -88,6 +88,7 @@ def list_keys(wallet: Wallet) -> CommandResult:
             protected = "passphrase" if entry.is_sealed else "none (test key)"
             rows.append({"name": name, "kind": entry.kind, "did": _did(Key(name, entry)), "protection": protected})
         elif isinstance(entry, bytes):
+            # A petname is a name for somebody else's DID. The wallet has no secret for it.
             rows.append({"name": name, "kind": "petname", "did": encode_did(entry), "protection": None})
         else:
             rows.append({"name": name, "kind": "unusable", "did": None, "protection": None, "why": str(entry)})
@@ -278,6 +279,7 @@ def bind_key_to_patient(session: Session, key: Key, did: bytes, finish: Callable
     """
     (secrets,), passphrase = session.passphrases.open_together([key.file], key.name)
     told = {} if _is_in_force(session, did, key.signing_key) else finish()
+    # A key file's ``inception`` is the key that its DID was made from.
     if key.file.inception != did:
         # Not NAME.next: that file may be the only copy of keys from an interrupted rotation.
         named = key.file.path.with_suffix(".recovered")

@@ -152,6 +152,8 @@ def list_accounts(session: Session, issuer: str | None, person_claim: str | None
 
 def _show_outlooks(session: Session, scheme: AccountScheme, done: str) -> CommandResult:
     known = KnownAccounts(session)
+    # A scheme is an issuer with the claim that names a person. An outlook says what becomes of an account at its next
+    # login under that scheme: see ``cli.account_changes``.
     outlooks = known.outlooks(scheme)
     rows = [
         [

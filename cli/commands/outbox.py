@@ -30,6 +30,7 @@ def format_outbox_table(wallet: Wallet, entries: Sequence[OutboxEntry]) -> str:
     """Format outbox transactions as a table."""
 
     def status(kept: OutboxEntry) -> str:
+        # An entry ``is_late`` once the command that signed it has stopped waiting.
         return "sent, not confirmed" if kept.state == "waiting" and not kept.is_late else _STATUSES[kept.state]
 
     rows = [
@@ -75,6 +76,7 @@ def submit_pending_transactions(session: Session, call_id: str | None) -> Comman
         session.mark_if_unreachable(error)
         session.feedback.note(f"cannot check whether a reopening has dropped a restriction: {error.message}")
     unfinished = unfinished_outbox_entries(session.wallet)
+    # An entry that ``is_dropped`` was in force until a reopening dropped its block.
     waiting = [kept for kept in unfinished if kept.state == "waiting" or kept.is_dropped]
     entries = [_find_transaction(session.wallet, call_id)] if call_id else waiting
     sent = send_outbox_entries(session, entries, session.timeout_s, may_prompt=True, insists=bool(call_id))
@@ -125,6 +127,7 @@ def _find_transaction(wallet: Wallet, prefix: str) -> OutboxEntry:
 
 def _outbox_output(wallet: Wallet, entries: list[OutboxEntry], exit_code: Exit = Exit.OK) -> CommandResult:
     stored = Outbox(wallet.outbox)
+    # Reading the entries fills ``unreadable``.
     stored.entries()
     unreadable = [str(path) for path in stored.unreadable]
     note = "\n".join(f"cannot read {path}: it is damaged, or comes from a later release" for path in unreadable)

@@ -106,8 +106,11 @@ POLL_S = 0.2
 DELETIONS_AT_ONCE = 20
 BUSY_PAUSES_S = (1, 2, 5, 10, 30)
 _PAGE = "see docs/operating/ehr.md"
+# This text is stored in the access log, and ``node/web/pages/activity/visits.js`` recognises entries by it.
 _EXPORTED = "chart in the EHR, as an export"
+# The words for the node's results (``IdentityVerdict``). Other results are shown as they are.
 _RESULTS = {"different": "added", "same": "were here", "older": "were here", "nothing": "were here"}
+# A standing is "linked" or "registered", or else the error code for which the patient was left out.
 _STANDINGS = {
     "linked": "had a chart",
     "registered": "were registered without a key",
@@ -125,6 +128,7 @@ _MISSING = (
     "if the EHR has deleted them, import again with --missing withdraw; if not, with --missing keep"
 )
 _TRANSIENT_CODES = {"http.busy", "mempool.full", "tx.not_committed", "labels.unreachable", "source.unreachable"}
+# Any other standing makes the import exit with 1.
 _EXPECTED = {
     "patient.protected",
     "patient.forgotten",
@@ -624,6 +628,7 @@ def ingest_bulk_export(
     notes += [f"{problems}: caretrace source problems"] if refused else []
     absent = results["missing"]
     notes += [_MISSING.format(absent)] if absent else []
+    # ``since_ms`` is 0 if the manifest says that the export is whole, and None if that is not known.
     is_short = absent and index.extent.since_ms == 0
     has_failed = refused or index.faults or is_short or standings.keys() - _EXPECTED
     done = CommandResult(fields, "\n".join(lines + deletions), "\n".join(notes), Exit.ERROR if has_failed else Exit.OK)
@@ -693,6 +698,7 @@ def _import_patients(
                 for result, each in done.results.items():
                     results[_RESULTS.get(result, result)] += each
     if missing:
+        # These patients have no resource in the export, so all their earlier records may be missing.
         for name in index.without_records():
             results.update(send(name, (), inventory=inventory(name), registers=False).results)
     return standings, results, refused

@@ -159,6 +159,8 @@ def lift_exceptions(session: Session, consent: str, who: str) -> CommandResult:
     if not lifts:
         hint = "revoke a consent that is in force first; see caretrace treatment list"
         raise CareTraceError("consent.not_found", "this consent has no exception that can be lifted", hint=hint)
+    # The ledger has no transaction that lifts an exception. An exclusion with the provision in ``lifted_by`` does it,
+    # once it has ended.
     for each in lifts:
         exclude = Exclude(_PROVISION.decode(bytes.fromhex(each)), False, None if patient == key.did else patient)
         made = commit_prepared(session, PreparedTransaction(key, exclude, lambda done: done.event(ExclusionSet)))

@@ -148,6 +148,7 @@ def read_manual_page(name: str) -> bytes | None:
     return next(map(Path.read_bytes, pages), None)
 
 
+# The tour's server, in ``testnet.tour.server``, subclasses this class and ``WebProxyHandler``.
 class LocalWebProxy(ThreadingHTTPServer):
     """A reverse proxy that serves one node's pages and routes to browsers on this machine."""
 

@@ -48,6 +48,7 @@ _NUMBER = re.compile(r"[0-9]*(?:[\s.,'][0-9]+)*")
 _ENDS_WITH_AMOUNT = re.compile(r"(?:(?<!m)[0-9]|mio\.?|million(?:s|en)?)$", re.IGNORECASE)
 """Matches ``875/125`` and ``1.2 million``, but not ``mg/m2``."""
 _DATE = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}.*")
+# Matches a text that begins with a unit of strength, such as ``mg/ml``, ``i.u.`` or ``%``.
 _UNIT = re.compile(
     r"(?:%|(?:[mµμnuk]?g|mcg|\w*gram+s?|m?l|m?mol|meq|i\.? ?[eu]\.?|u|units?|[kmg]?bq|[mc]m)(?![a-z])).*"
 )

@@ -514,6 +514,7 @@ def decommission_packs(
 @serials_or_quantity_options
 @click.option(
     "--reason",
+    # Suspect, damaged and missing. The others follow from a return, a second scan or a repeated serial number.
     type=click.Choice(get_args(Reason)[:3]),
     default="suspect",
     show_default=True,

@@ -156,6 +156,7 @@ def single_device_options(function: Function, *, needs_serial: bool = False) -> 
             def read(session: Session) -> PackIdentifier:
                 named = _read_barcode(session, udi)
                 pack = _checked_pack(named.gtin, named.serial, named.lot, named.expiry, needs_serial=needs_serial)
+                # Repaired separators change no letter or sign, so the pack is still certain.
                 return pack if not named.fault or named.fault == "scan.separators" else ScanCorrectedPack(*pack)
 
             return function(*positional, pack=NodeResolvedArgument(read), **values)
@@ -281,6 +282,7 @@ _SHOWN_MAX = 40
 _SEPARATORS = "set the scanner to send the group separator (GS, FNC1, ASCII 29)"
 
 _LINE_END = re.compile(r"\r\n|\r|\n")
+# Matches a number with zero decimals or with groups of thousands, such as ``42.00`` or ``1,234,567``.
 _FORMATTED = re.compile(r"[0-9]+[.,]0{1,2}|[0-9]{1,3}(?:[.,' \xa0\u202f][0-9]{3})+")
 _AS_TEXT = "format the column as text, enter the numbers again, and save the list"
 
@@ -433,6 +435,7 @@ def _table(file: Path, lines: Sequence[str]) -> list[PackListRow] | None:
                 break
     if not found:
         return None
+    # The delimiter wins with which the header has the most known columns, and then the most cells.
     table = max(found, key=lambda each: each[:2])[2]
     above = [line.strip() for line in lines[: table[0].line - 1]]
     if len(table[0].cells) == 1 and (title := next((line for line in above if _is_serial(line)), None)):
@@ -504,6 +507,7 @@ def _checked_rows(file: Path, table: Sequence[PackListRow], named: Mapping[str, 
 
 def _serial_in(file: Path, line: int, text: str, named: Mapping[str, Any]) -> str:
     """Return the serial number in a barcode or EPC, whose other parts must match the command line."""
+    # A text that is short enough for a serial number is one, unless it contains the GTIN.
     if len(text) <= gs1.TEXT_LENGTH_MAX and str(named.get("gtin")).zfill(14) not in text:
         return text
     if text.startswith("urn:epc:"):
@@ -550,6 +554,7 @@ def _refuse_numbers(file: Path, rows: Sequence[PackListRow]) -> None:
         line, text = formatted[0]
         raise _bad_line(file, line, f"{text!r} is formatted as a quantity", _AS_TEXT)
     cut = [text[_EXACT_DIGITS:] for _, (text,) in rows if text.isdigit()]
+    # One or two zeros at the end may be chance, so it takes three in all.
     if len(cut) == len(rows) and len("".join(cut)) >= 3 and not "".join(cut).strip("0"):
         detail = f"all digits after the {_EXACT_DIGITS}th are 0: the spreadsheet has rounded them"
         raise _bad_line(file, rows[0].line, detail, _AS_TEXT)

@@ -343,6 +343,8 @@ def list_prefixes_and_regulators(session: Session) -> CommandResult:
 
 _LAST_S = int(datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC).timestamp())
 """Later expiries are shown as this day."""
+# By the response's ``answer``, which is more exact, or else by its ``verdict``. The pharmacy's pages have their own
+# texts, in ``node/web/words/pharmacy_en.js`` and ``pharmacy_de.js``.
 _TO_DO = {
     "unknown": "put it aside and tell the manufacturer: the ledger knows no such pack",
     "wrong-lot": "read lot and serial number again; if they are right, put the pack aside and tell the manufacturer",
@@ -421,6 +423,7 @@ def _fetch_lot_verdict(session: Session, pack: PackIdentifier, *, in_hand: bool)
     lot, header = verify_lot_proof(proof, gs1.gtin(pack.gtin), gs1.lot(pack.lot or ""), session.genesis, session.epochs)
     is_usable = (
         lot is not None
+        # ``level`` is the class of the lot's recall.
         and lot.level is None
         and lot.expiry_s >= header.time_ms // 1000
         and (pack.expiry is None or is_expiry(pack.expiry, lot.expiry_s))

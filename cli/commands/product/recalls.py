@@ -34,6 +34,7 @@ from cli.options import with_read_only_session, with_transaction_session
 from cli.prompts import confirm, print_status, should_confirm
 from cli.summary import format_count
 
+# A GTIN of 14 digits that begins with one of these names a packaging level, such as a case.
 _PACKAGING_INDICATORS = "12345678"
 _PERMANENT = "A recall is permanent. To stop packs while you investigate: caretrace product quarantine"
 
@@ -101,6 +102,7 @@ def recall_lot_or_packs(
         if lot is None:
             raise usage_error("no lot was specified", "--lot LOT")
         recall = Recall(gtin=gtin, lot=lot, serials=numbers, level=level, reason=reason, with_contents=with_contents)
+        # ``serial_list_options`` gives it only with --dry-run.
         if list_preview:
             return _dry_run(session, recall, list_preview)
         return _recall_on_ledger(session, recall, asks=should_confirm(yes=yes))

@@ -18,6 +18,7 @@ _SHARED_TABLES = {"gateway", "log_sources"}
 def find_restarts(run: SetupWizard, parts: Collection[str]) -> list[str]:
     """Return which of "node" and "gateway" must start again. Both read a renewed certificate by themselves."""
     changed = _find_node_changes(run)
+    # Only these parts were run, as for a renewed certificate.
     if parts and set(parts) <= {"address", "audit"}:
         # A renewal must not apply an unrelated edit that waits for a planned restart.
         changed &= _SHARED_TABLES
@@ -37,6 +38,7 @@ def _find_node_changes(run: SetupWizard) -> set[str]:
         # The node may have variables that this command lacks. A restart would not change their settings.
         with suppress(ConfigError):
             changed &= set(find_changed_settings(parse_config(running.text.encode(), run.environment), run.config))
+    # The node reads these files only when it starts. A newer one counts as a change of its table.
     read_at_start = {
         "gateway": (run.config.gateway.ca, run.config.gateway.id_token_secret),
         "source": (run.config.source.ca, str(run.home.ehr_key_file) if run.config.source.client_id else ""),

@@ -85,6 +85,7 @@ _SHARING = (
     ("--follow-up-days", "N", "For how many days after a visit all your clinicians may still read.  [as stored, or 0]"),
 )
 _OF_PATIENTS = {name for name, _, _ in (_MRN_SYSTEM, *_SHARING)}
+# By part: (option, placeholder of its value, help). A step asks for an answer by the option's name.
 _OPTIONS = {
     "address": (
         ("--url", "URL", "The address at which staff reach the gateway."),
@@ -181,6 +182,7 @@ def run_setup_wizard(
     try:
         for name in parts:
             print_status(f"✓ {_until_it_works(_PARTS[name], run)}\n")
+        # No part has used these options, so they are saved by themselves.
         if _OF_PATIENTS.intersection(run.unused_options):
             print_status(f"✓ {configure_patient_identity(run)}\n")
             parts = (*parts, "patients")
@@ -275,6 +277,7 @@ def _apply(run: SetupWizard, restarts: list[str], *, force: bool) -> CommandResu
     findings += _start_gateway(run) if "gateway" in restarts else []
     findings += diagnose_node(home, lambda: session_for_home(home).node.get(STATUS.path(), Json))
     faults = [each for each in findings if each.state == "bad"]
+    # A fault without a code comes from a check, and is not one of the node's conditions.
     has_failed = any(not each.code or each.code in _LOCAL_FAULTS for each in faults)
     found = "\n".join(
         f"{each.subject}: {each.detail}\n  try: {each.try_this}" for each in findings if each.state != "good"

@@ -51,6 +51,7 @@ from node.settings.config import CONVERTED_MESSAGES, OVER_TLS, GatewaySettings, 
 from node.settings.gateway_config import BEHIND_PROXY
 from node.settings.home import Home
 
+# The preset of a login provider, by a text that its issuer's address contains.
 _PROVIDERS = {"//login.microsoftonline.com/": "entra", "/adfs": "adfs", "/realms/": "keycloak"}
 _DISCOVERY = "/.well-known/openid-configuration"
 _TOKEN_MINUTES_MAX = 120
@@ -118,6 +119,7 @@ def configure_gateway_address(setup: SetupWizard) -> str:
         raise usage_error(f"{url} has no valid port") from None
     is_same = url == setup.config.gateway.url and had_certificate == bool(file)
     listen = own_port if file or parts.scheme == "http" else BEHIND_PROXY
+    # The option wins. Without it, an unchanged gateway keeps its address, and any other gets the default above.
     listen = setup.option("--listen") or (is_same and gateway.is_set_up and gateway.config.listen) or listen
     # The default address is not the gateway's own before it is set up.
     _require_free("--listen", listen, gateway.config.listen if gateway.is_set_up else "")
@@ -377,6 +379,7 @@ def configure_hl7(setup: SetupWizard) -> str:
     authority = setup.ask(
         "Their assigning authority in PID-3, such as NORTH", "--mllp-authority", old.mllp_authority or NONE
     )
+    # By default no message becomes a record if the EHR is read by FHIR, or if a script changes a running feed.
     keeps_none = old.fhir or (setup.is_unattended and old.mllp != "off")
     usual = ",".join(old.mllp_store or (() if keeps_none else CONVERTED_MESSAGES)) or NONE
     stored = (*setup.ask("Message types that become records", "--mllp-store", usual).upper().replace(",", " ").split(),)
@@ -550,6 +553,8 @@ def configure_atna_sender(setup: SetupWizard) -> str:
     if not (gateway.config.atna_certificate or gateway.config.certificate):
         raise CareTraceError("setup.no_address", "the gateway has no certificate", hint="caretrace setup address")
     sender = setup.ask("Name in the certificate of the system that sends, such as pacs.north.example", "--sender")
+    # The log source is the one that has this sender already. A new one is named after the sender's first label, or
+    # after the whole sender if that name is taken.
     name = next((name for name, each in setup.config.log_sources.items() if each.client == sender), None)
     name = name or sender.partition(".")[0]
     name = sender if name in setup.config.log_sources and setup.config.log_sources[name].client != sender else name
