@@ -55,6 +55,7 @@ class SocketAsker:
         # A command that needs a wallet says itself what is wrong with it.
         with suppress(CareTraceError, KeyFileError, OSError, RuntimeError):
             keys = Wallet(self._locator.wallet).keys()
+            # Only a person has a "sealing" (encryption) key. An organisation's key never asks.
             return {encode_did(key.did): key for key in keys if "sealing" in key.file.public}
         return {}
 
@@ -72,4 +73,5 @@ def signed_asker_header(key: Key, seed: bytes, chain_id: str, member: str) -> di
 
 
 def _person(key: Key) -> str:
+    # A wallet calls the keys that one person uses at several hospitals NAME@MEMBER.
     return key.name.partition("@")[0]

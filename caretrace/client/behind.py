@@ -1,4 +1,8 @@
-"""What a command or a method says about a node that may be behind."""
+"""What a command or a method says about a node that may be behind.
+
+Such a node sends the time of its newest block with each response, and ``freshness`` keeps it. This module turns that
+time into a warning. ``cli.options`` adds it for all commands, and ``sessions`` for the library.
+"""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

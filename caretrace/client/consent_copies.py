@@ -1,4 +1,9 @@
-"""Repeats a patient's grants and revocations on the charts that she has activated. The ledger permits by chart."""
+"""Repeats a patient's grants and revocations on the charts that she has activated. The ledger permits by chart.
+
+An *activated* chart is one at another hospital that she has added to her account. She signs for it as its delegate, and
+a consent covers it only through a *copy*. The node says which consents to copy or revoke (``ActivatedChart``).
+``node/web/js/account.js`` does the same for the web pages.
+"""
 
 import time
 from collections.abc import Sequence
@@ -25,6 +30,7 @@ def copy_new_consent(session: Session, key: Key, consent: str | None, provision:
         own = fetch_own_charts(session, encode_did(key.did))
     except CareTraceError as error:
         return [f"the node cannot say whether you have other charts, which this consent does not cover ({error.code})"]
+    # An "emptied" chart is a duplicate whose records were moved to hers, so no consent needs to cover it.
     members = sorted({each.member for each in own.charts if each.status != "emptied"})
     notes = [f"this consent does not cover your other chart at {each}" for each in members]
     return notes + [_extend(session, key, each, consent, provision) for each in own.activated]

@@ -3,6 +3,10 @@
 The folder ``committed-N`` of the outbox has those that the ledger had after N reopenings. So nothing is read or looked
 up until there is another one. A dropped restriction returns to the outbox as failed. Only its signer can say whether it
 is still wanted, so it is not sent by itself.
+
+A *restriction* takes a right away, as a revocation does (``is_lasting``). The members *reopen* a ledger that has too
+few voters left, from an agreed block (``caretrace.protocol.epochs``). Later blocks are dropped. The node's status has
+one of its ``lost_periods`` for each reopening.
 """
 
 import time

@@ -1,4 +1,8 @@
-"""Opens an emergency (break-glass access), and finds the patient's other charts."""
+"""Opens an emergency (break-glass access), and finds the patient's other charts.
+
+Each emergency must be reviewed, so a repeated command must not open a second one. ``find_open_emergency`` therefore
+comes first. It also waits for an earlier try whose command gave up, which ``writing`` has kept in the wallet.
+"""
 
 import time
 from collections.abc import Iterable, Iterator
@@ -98,6 +102,7 @@ def _encrypt_justification(session: Session, practitioner: bytes, patient: bytes
     members = {each.name: each for each in current_members(session)}
     keys = {name: each.encryption_key for name, each in members.items()}
     treating = [name for name, each in members.items() if each.treats and name not in told]
+    # A single name is the practitioner's own hospital, which cannot review its own emergency. Add those that can.
     told = told if len(told) > 1 else told | dict.fromkeys(treating or keys)
     readers = [known.sealing_key, *(keys[name] for name in told if name in keys)][:WORDS_READERS_MAX]
     about = Words(session.genesis.chain_id, patient, practitioner)
@@ -128,8 +133,7 @@ class EmergencyAccess:
         told: the patient's DID, and the members that the ledger has informed.
         was_open: the practitioner had opened it before, so nothing was sent.
         other_files: the patient's other DIDs, as the node says; None if it did not answer. This emergency does not
-        cover
-            them, and allergies may be recorded there.
+            cover them, and allergies may be recorded there.
     """
 
     id: str

@@ -1,4 +1,8 @@
-"""The errors of the client. Each has a stable code, and the exit code that a command would have."""
+"""The errors of the client. Each has a stable code, and the exit code that a command would have.
+
+Where a refusal's exit code comes from, in this order: the caller's ``exit_code``, ``_OTHER_EXITS``, the code's ``kind``
+in ``caretrace.protocol.refusals``, and the ending ``.not_found``. The exit code also selects the subclass.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager

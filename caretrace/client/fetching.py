@@ -32,6 +32,7 @@ TRANSIENT_ERRORS = {
     "node.timeout",
     "vault.unreachable",
 }
+# After these errors and exit codes, the partial file stays for the next read. Otherwise it is removed.
 _ERRORS_THAT_KEEP = TRANSIENT_ERRORS | {"access.permit_ended", "system.error"}
 _ENDS_THAT_KEEP = {Exit.INTERRUPTED, Exit.NOT_COMMITTED, Exit.UNREACHABLE}
 
@@ -116,6 +117,7 @@ def _until_whole(
     unit: str = "MiB",
 ) -> None:
     """Call ``go_on`` until it returns that everything was fetched. ``count`` returns the number of fetched bytes."""
+    # When new data last arrived. Until some has, the first error ends the download, even a temporary one.
     came_at = -inf
     with node.feedback.progress("fetched", unit) as progress:
         while True:

@@ -39,6 +39,7 @@ from caretrace.protocol.receipt import (
 )
 
 _HEX = re.compile(r"\A[0-9a-f]{1,64}\Z")
+# A text may be an MRN if it has a digit, or the bar of SYSTEM|VALUE.
 _MRN = re.compile(r"[0-9|]")
 _PARAMETER = re.compile(r"\{(\w+)(?::path)?\}")
 
@@ -85,6 +86,7 @@ def find_did_by_mrn(session: Session, mrn: str, by: str = "", *, may_be_held: bo
     if len(dids) > 1:
         detail = f"{len(dids)} registered patients have the MRN {mrn}"
         raise CareTraceError("patient.unknown", detail, exit_code=Exit.NOT_FOUND, hint="write it as SYSTEM|VALUE")
+    # An MRN is "held" once the EHR has reported another person under it, until the registration desk has decided.
     if not may_be_held and any(each.held for each in found):
         detail = f"the EHR has reported another person under the MRN {mrn}"
         raise CareTraceError("patient.unconfirmed", detail, hint="the desk decides that: caretrace patient worklist")

@@ -2,6 +2,10 @@
 
 Each record is still checked separately, as by ``read_record``. Before protocol version 2, each is also requested
 separately. The ledger is not asked for records that it would refuse.
+
+A *batch* has the steps of ``reading``: the ledger permits, the custodian serves the keys, and the reader confirms. A
+record that a batch leaves without a result is then read by itself. So each record gets a reading or an error.
+``node/web/js/records.js`` does the same for the web pages, with its own copy of ``_BY_ITSELF``.
 """
 
 import time
@@ -255,6 +259,7 @@ def read_into_memory(
         and emergency_id is None
         and all(each.patient == encode_did(key.did) for each in known.values())
     ):
+        # HL7's purpose "patient requested".
         purpose_code = "PATRQT"
     if (purpose_code is None) is (emergency_id is None):
         raise usage_error("give one of purpose= and case=", 'for example purpose="TREAT"')

@@ -1,4 +1,9 @@
-"""Lists the records of a chart together with those of the charts that hospitals have matched with it."""
+"""Lists the records of a chart together with those of the charts that hospitals have matched with it.
+
+A *match* is a chart that hospitals take to be the same person's. Each chart needs a permission of its own. A listing
+has the gap ``linked`` while its chart has matches. That gap is removed only if all of them are in the result, either
+with their records or with the gap ``not_permitted``.
+"""
 
 from collections.abc import Callable
 

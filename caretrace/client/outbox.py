@@ -61,6 +61,8 @@ class OutboxEntry(msgspec.Struct, frozen=True, dict=True, kw_only=True):
     is_sponsored: bool
     asked_s: int
     awaited_until_s: int = 0
+    # A "waiting" one is undecided. One that is "done" is in force, or had nothing left to do. One that has "failed" was
+    # refused, has expired, or was dropped by a reopening.
     state: Literal["waiting", "done", "failed"] = "waiting"
     reason: str = ""
     decided_s: int = 0
@@ -219,6 +221,7 @@ def new_sortable_entry_name() -> str:
 
 def _repeated_by(new: OutboxEntry, stored: list[OutboxEntry]) -> OutboxEntry | None:
     """Return the stored transaction that a new one repeats; None if the new one must be sent as well."""
+    # Whether ``new`` would have the same effect before all the later transactions that this loop has passed.
     can_pass = True
     for earlier in reversed(stored):
         if not _is_same_signer(earlier, new) or earlier.state == "failed":

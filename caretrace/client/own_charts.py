@@ -1,4 +1,13 @@
-"""Finds a patient's other charts: those on which her wallet can act, and those that an action must name as left out."""
+"""Finds a patient's other charts: those on which her wallet can act, and those that an action must name as left out.
+
+A patient may have a chart, and so a DID, at each hospital. Her *account* is the chart of the signing key, with:
+
+* *linked* charts, which have keys of their own. She has signed that both DIDs are hers.
+* *activated* charts, for which her one key signs as a delegate.
+
+All her other charts are *uncovered*, and an action names them with the advice for their status. A list of records has
+the gap ``linked`` if its hospital knows any other chart of hers, whether she has linked it or not.
+"""
 
 from collections.abc import Callable
 from typing import NamedTuple
@@ -15,6 +24,7 @@ from caretrace.keys.did import encode_did
 from caretrace.operations.operation import OfPatient
 from caretrace.operations.worklist import OWN_CHARTS
 
+# By the status of a chart. "not_requested" and "elsewhere" are set here. ``OwnChart`` defines the node's four.
 _ADVICE = {
     "unclaimed": "{member} has another chart of yours, without a key. Ask its desk, or: caretrace patient activate",
     "claimed": "{member} has another chart of yours, with its own key. Link both with caretrace patient link",
@@ -82,6 +92,7 @@ def _chart_of(session: Session, key: Key, status: str) -> OwnChart:
 
 def name_other_charts(session: Session, account: PatientAccount, gaps: list[RecordGap]) -> list[RecordGap]:
     """Return the gaps of an action on a whole account. In place of a gap ``linked``, each chart is named."""
+    # These hospitals have said which charts they know, so the account can replace their gaps. Other gaps stay.
     asked = {session.status.member, *(each.member for each in account.activated if each.matches_known)}
     others = [each for each in gaps if each.cause != "linked" or each.member not in asked]
     if others == gaps or not any(account):

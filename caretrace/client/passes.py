@@ -1,4 +1,8 @@
-"""Signs passes, with which a node asks other hospitals for a patient's access log and matched charts."""
+"""Signs passes, with which a node asks other hospitals for a patient's access log and matched charts.
+
+A *pass* is the text ``PATIENT.SIGNER.UNTIL.SIGNATURE``. Without one, other hospitals do not answer, and the node lists
+their logs in the state ``not-asked``. The signed bytes name the node's member, so no other member can use a pass.
+"""
 
 import time
 from collections.abc import Container
@@ -38,6 +42,7 @@ def sign_passes(
     keys = {did: session.key_of_did(did) for did in sorted(signers)}
     passes = []
     for did in (each for each in first.patients if only is None or each in only):
+        # A chart's own key signs for it. A delegate's key signs only for the patient who was asked for.
         key = keys.get(did) or (signer or keys.get(session.caller or "") if did == patient else None)
         is_needed = len(first.patients) > 1 or any(
             (each.patient, each.state) == (did, "not-asked") for each in first.logs
@@ -49,5 +54,6 @@ def sign_passes(
 
 def fetch_coverage(session: Session, patient: str, passes: list[str]) -> LookPage:
     """Return an empty page of a patient's access history, which names the charts and logs that it covers."""
+    # ``before=0`` selects no entries, and "none" leaves out the trails on the ledger.
     query: Json = {"patient": patient, "trails": "none", "before": 0, "pass": passes}
     return session.node.get(LOOKS.path(), LookPage, **query)

@@ -1,4 +1,8 @@
-"""Reads members' keys and other entries of the ledger's state, with their proofs."""
+"""Reads members' keys and other entries of the ledger's state, with their proofs.
+
+Research needs these, because a node could supply a key of its own. The library cannot import the ledger's tables, so
+this module repeats their keys, such as ``member/``, and the order of their first fields (docs/reference/state.md).
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -55,6 +55,7 @@ from caretrace.protocol.ids import IdKind, kind_of_id
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.versions import NEWEST
 
+# The kinds of ids whose prefixes are resolved where an actor is expected.
 _NAMED = (IdKind.RECORD, IdKind.STUDY, IdKind.TEAM)
 _USUAL_PURPOSES = ("TREAT", "HPAYMT", "HRESCH", "PUBHLTH", "PATRQT", "FAMRQT")
 _CATEGORY_NAMES = {code: category.display for code, category in CATEGORIES.items()}
@@ -248,6 +249,7 @@ def _excepted_name(session: Session, text: str) -> str:
     try:
         found = resolve_actor_name(session, text)
     except CareTraceError as error:
+        # A word in capitals was probably meant as a sensitivity. This raises the error that lists the known ones.
         if error.code == "name.not_found" and text.isupper():
             parse_sensitivity(text)
         if meant:

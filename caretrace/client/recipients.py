@@ -1,6 +1,10 @@
 """Treats a patient's consents by recipient: ends all of them, and finds what lets a recipient read beside one.
 
 ``node/web/pages/sharing`` does the same for the web pages.
+
+A *recipient* or *actor* is whom a provision names: a DID, a member, a role such as ``south/nurse``, a care team or a
+study. A patient who revokes may believe that nobody there can read any more. So the result also lists the other
+*grounds* that may remain, such as a treatment. ``restrictions`` makes sure that no consent is missed.
 """
 
 from collections.abc import Iterator
@@ -144,6 +148,7 @@ class _Revocation:
             self.notes = ["a consent that is only for a chart at another hospital stays in force"]
             return [self.patient]
         own = fetch_own_charts(self.session, self.patient)
+        # These two have keys of their own, so this key cannot revoke for them.
         apart = [chart.member for chart in own.charts if chart.status in ("claimed", "linked")]
         self.notes = [f"you have another account at {member}: repeat this with its key" for member in apart]
         return [self.patient, *(chart.patient for chart in own.activated)]
@@ -167,6 +172,7 @@ def may_read_by_research_rule(session: Session, patient: str, recipient: str) ->
     research, _ = call_operation(session, RESEARCH, OfPerson(patient))
     if research.rule is None or research.rule.status != "set":
         return False
+    # The rule is encrypted, and this node cannot read it. It may permit whatever is not known to be ruled out.
     if research.sealed and not research.sealed.opened:
         return recipient not in (*(research.excluded or ()), *(research.withdrawn or ()))
     studies = [part.study for part in research.studies]
@@ -206,6 +212,7 @@ def _overlaps(old: Provision, new: Provision) -> bool:
 
 def _gives_more(old: Consent, new: Consent) -> bool:
     def lists_more(earlier: list[str], later: list[str]) -> bool:
+        # An empty list does not restrict, so it is the widest.
         return bool(later) and (not earlier or not set(earlier) <= set(later))
 
     before, after = old.provision, new.provision

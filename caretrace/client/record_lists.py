@@ -1,4 +1,7 @@
-"""Lists a patient's records with the gaps in the list, and waits for hospitals that are copying from their EHRs."""
+"""Lists a patient's records with the gaps in the list, and waits for hospitals that are copying from their EHRs.
+
+A *gap* says what a list may lack, and why. ``caretrace.answers.gaps`` has the message for each cause.
+"""
 
 import time
 from collections.abc import Iterable

@@ -54,12 +54,14 @@ from caretrace.protocol.study import SetResearchRule, SetSealedRule, StopStudy, 
 from caretrace.protocol.transaction import LASTING_S, decode_transaction, derived_id, is_lasting
 
 _BLOCK_WAIT_S = 5.0
+# With these codes, this node has no receipt. None of them proves that the transaction was not committed.
 _UNKNOWN_HERE = ("tx.not_found", "tx.not_committed", "tx.expired", "history.incomplete")
 _EXPIRED = "it has expired"
 
 
 def is_permanent_refusal(error: CareTraceError) -> bool:
     """Return whether the node has refused the transaction itself, so that resending it is useless."""
+    # The two exceptions mean that the transaction may still be committed, or has been already.
     is_about_transaction = error.code.partition(".")[0] in ("tx", "bytes", "member", "signature")
     return is_about_transaction and error.code not in ("tx.not_committed", "tx.replayed")
 
@@ -86,6 +88,7 @@ class OutboxSender:
         if proven is not None and (proven.outcome.code == "ok" or not self._has_new_key(entry)):
             return self._decide(entry, proven)
         if proven is not None:
+            # The ledger has refused a restriction whose signer has a new key since. That key signs it again.
             return self._sign_again(entry)
         try:
             return self.send(entry)
@@ -298,6 +301,7 @@ def resend_leftover_transactions(session: Session) -> None:
     now_s = time.time()
     entries = outbox.entries()
     due = [entry for entry in entries if entry.state == "waiting" and entry.awaited_until_s < now_s]
+    # Restrictions come first if not all fit.
     chosen = sorted(due, key=lambda entry: not is_lasting(entry.call))[:_CALLS_BEFORE_A_COMMAND]
     notes = [f"cannot read {path}: if it holds a transaction, that is not sent" for path in outbox.unreadable]
     notes += [_status_sentence(session, entry) for entry in entries if entry.is_dropped]

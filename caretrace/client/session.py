@@ -116,6 +116,7 @@ class Session:
         """Whether the node has said that it may be behind."""
         self._unreachable: CareTraceError | None = None
         self._opened: dict[str, dict[str, bytes]] = {}
+        # The keys that the given passphrase does not decrypt.
         self._locked: set[str] = set()
         self._sponsors: dict[str, str] = {}
         self._epochs: Epochs | None = None
@@ -233,6 +234,7 @@ class Session:
         other.view = MemberFilterState(self.view.viewer and f"member {encode_did(key.did)}")
         other.socket_asker = copy(self.socket_asker)
         other.socket_asker.acting = key
+        # Both are cached properties. The copy gets a client of its own, which signs with this key.
         vars(other).pop("node", None)
         vars(other)["_asking"] = key
         return other
@@ -411,6 +413,7 @@ class Session:
 
     def present_name(self, member: str) -> str:
         """Return the member that does this member's work now: itself, or its last successor."""
+        # Members have successors from protocol version 3 on.
         while member != self.status.member and self.status.protocol.version >= 3:
             successor = self.node.get(MEMBER.path(name=member), Member).successor
             if successor is None:

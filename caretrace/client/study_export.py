@@ -3,6 +3,17 @@
 The chunks stay encrypted in the folder until all are there, so an interrupted export continues and changes no table.
 Only a new export asks the ledger, and that gives each participant an entry. A continued one keeps the entries of its
 beginning, and so has the patients and records of that time.
+
+A study knows each patient by a *pseudonym*. Her own hospital writes the entry of the export into her audit trail. The
+code calls it a "line", and identifies it by its time. The *roll* has that time for each pseudonym: 0 if she needs a new
+entry, and None if she does not take part now (``caretrace.clinical.encrypted_extracts``).
+
+1. The researcher asks on the ledger, and the hospitals write their patients' entries.
+2. Each custodian sends its extracts in *chunks* ("parts"), in the order of the pseudonyms.
+3. The roll is fetched again. Who has left is dropped. If somebody's entry has changed, the export fails.
+4. The chunks are decrypted, and ``study_tables`` writes the patients who meet the study's criteria.
+
+An export is refused if fewer than ``study_count_min`` patients take part at its beginning, or meet the criteria.
 """
 
 import fcntl
@@ -57,7 +68,9 @@ M = TypeVar("M", ExportAuditProgress, ParticipantRoster, LeaverList, ExportChunk
 
 RESUME_MS = 11 * 3600 * 1000
 """An older export begins again, because its records are out of date."""
+# The name by which a request asks for each kind of message.
 _STEPS = {ExportAuditProgress: "lines", ParticipantRoster: "roll", LeaverList: "left", ExportChunk: "part"}
+# Why a hospital's withdrawals may be missing. The keys are causes in the manifest's ``withdrawals_incomplete``.
 _WHY_UNLISTED = {
     "not_listed": "it has not listed them, and it or your node may have an older release",
     "left": "it has left the network",
@@ -317,6 +330,7 @@ def _requested(
                 progress.tell(page.next or page.count, page.count)
     roll, custodians = members.roll(hospitals)
     lines = {pseudonym: time_ms for pseudonym, time_ms in roll.items() if time_ms is not None}
+    # The time 0: this patient needs a new entry, although her hospital has just written them.
     if not all(lines.values()):
         raise _changed()
     return _Plan(_Run(token_bytes(16), asked.proven.header.time_ms, lines), lines, hospitals, custodians)

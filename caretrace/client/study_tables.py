@@ -242,6 +242,7 @@ class StudyExportFolder:
     def _finish(self, new: Path, pseudonyms: list[str], participants: Participants, about: Json, time: str) -> Json:
         present = set(pseudonyms)
         remaining = participants.remaining
+        # Those who have left and were never in these tables are listed too: another folder may have them.
         unlisted = (each for each in participants.left if each not in self._kept.withdrawn and each not in remaining)
         gone = dict.fromkeys((each for each in (*self._kept.patients, *unlisted) if each not in present), time)
         withdrawn = {each: since for each, since in (self._kept.withdrawn | gone).items() if each not in present}
@@ -305,6 +306,7 @@ def _synced_digest(path: Path) -> str:
 # --- Rows -------------------------------------------------------------------------------------------------------------
 
 
+# The FHIR elements for the columns ``date`` and ``end``. The first one that a resource has counts.
 _BEGINNINGS = (
     *("effectiveDateTime", "effectivePeriod.start", "onsetDateTime", "onsetPeriod.start", "performedDateTime"),
     *("performedPeriod.start", "occurrenceDateTime", "authoredOn", "period.start", "recordedDate"),

@@ -302,7 +302,7 @@ class Wallet:
                 write_private(self._response_file(subject), answer, replace=True, is_durable=False)
 
     def cached_response(self, subject: str) -> bytes:
-        """Return what ``remember`` has stored; empty if there is nothing."""
+        """Return what ``cache_response`` has stored; empty if there is nothing."""
         try:
             with self._response_file(subject).open("rb") as file:
                 return file.read(_ANSWER_BYTES_MAX)
@@ -373,6 +373,7 @@ def require_person_key(key: Key) -> None:
     Raises:
         CareTraceError: they belong to an organisation.
     """
+    # Only a person has a "sealing" (encryption) key.
     if "sealing" not in key.file.public:
         raise CareTraceError(
             "keyfile.wrong_kind", f"{key.file.path} has the keys of a {key.file.kind}, not of a person"
