@@ -1,4 +1,9 @@
-"""Transactions and events about reading records: requests, servings, confirmations and disclosures."""
+"""Transactions and events about reading records: requests, servings, confirmations and disclosures.
+
+A read has three steps. The ledger *permits* it, and the permit is called an *access*. The custodian, which is the
+member that has the record, *serves* it: it announces that it hands over the key. The reader then confirms that it is
+*received*. In events, ``requester`` is the reader, and ``member`` is the hospital through which they act.
+"""
 
 from typing import Annotated
 

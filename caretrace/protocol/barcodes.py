@@ -72,6 +72,7 @@ _RULES: dict[str, Callable[[str], str]] = {
     "414": gs1.gln,
     "417": gs1.gln,
 }
+# The identifiers that may follow a key in the path of a Digital Link, in their order.
 _QUALIFIERS = {"01": ("22", "10", "21", "235"), "414": ("254", "7040"), "8006": ("22", "10", "21"), "8010": ("8011",)}
 _NAMES = {"gtin": "01", "cpv": "22", "lot": "10", "ser": "21", "sscc": "00", "gln": "414", "party": "417"}
 """Words that older links use instead of application identifiers."""
@@ -146,6 +147,7 @@ def _linked(link: str) -> list[tuple[str, str]]:
     except ValueError:
         raise Gs1Error("link", "not a web address") from None
     steps = [unquote(step) for step in address.path.rstrip("/").split("/")]
+    # From its end, the path has pairs of identifier and value. The resolver's own path may come before them.
     steps[-2::-2] = [_NAMES.get(step, step) for step in steps[-2::-2]]
     start = next((at for at in range(len(steps) - 2, 0, -2) if _KEY.fullmatch(steps[at])), None)
     if start is None:
@@ -214,6 +216,7 @@ class _Scheme:
     filler: str = ""
 
 
+# The third argument is how many parts, separated by dots, the URI has. A ``filler`` comes before the whole key.
 _SCHEMES = {
     "sgtin": _Scheme("01", 13, 3, "21", indicator=True),
     "lgtin": _Scheme("01", 13, 3, "10", indicator=True),
@@ -346,6 +349,7 @@ _GERMAN_NUMBER = re.compile(r"(?:PZN)? ?-? ?[0-9]{8}", re.IGNORECASE)
 _GERMAN_PPN = re.compile(r"(11[0-9]{8})([0-9]{2})")
 
 Identifiers = Mapping[str, tuple[str, int]]
+# Both tables map an identifier in the text to its key in ``Elements``, and to the length of its value.
 _GS1: Identifiers = {"01": ("01", 14), "17": ("17", 6), "11": ("11", 6), "10": ("10", 0), "21": ("21", 0)}
 """The GS1 identifier with the same meaning as each IFA identifier, and the length of its value; 0 if that varies."""
 _IFA: Identifiers = {

@@ -1,4 +1,12 @@
-"""Blocks and the votes on them: events, validators, header, outcomes, certificate and evidence (docs/spec/block.md)."""
+"""Blocks and the votes on them: events, validators, header, outcomes, certificate and evidence (docs/spec/block.md).
+
+An *epoch* is a time with one set of validators (``epochs``). In each *view*, one of them, the *primary*, proposes
+blocks. Executing a block gives an *outcome* for each transaction, and a *result*, which has the roots of the state and
+of these outcomes. A *certificate* has a quorum's votes for a header and, if it commits, for its result.
+
+These structs are hashed and signed as arrays, so the order of their fields is fixed. ``scripts/verify_receipt.py`` and
+``node/web/js/receipt.js`` read them by position.
+"""
 
 import struct
 from collections.abc import Iterator, Sequence
@@ -191,6 +199,7 @@ CERTIFICATE_BYTES_MAX = 256 + VALIDATORS_MAX * 72
 BLOCK_BYTES_MAX = 1 << 20
 BLOCK_TX_MAX = 10_000
 CERTIFIED_BLOCK_BYTES_MAX = 2 * BLOCK_BYTES_MAX
+# Tag, chain id, epoch, type of the vote, view, height, the block's digest, and its result.
 _VOTE = struct.Struct(">16s32sQBQQ32s32s")
 
 

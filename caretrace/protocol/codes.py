@@ -1,4 +1,8 @@
-"""The codes that transactions may contain: record categories, labels, purposes of use, roles and actions."""
+"""The codes that transactions may contain: record categories, labels, purposes of use, roles and actions.
+
+The ledger's rules use most of these tables, so a change here can change what validators accept. The web pages repeat
+``SENSITIVITIES`` in ``node/web/js/labels.js``, and ``TREATMENT_ROLES`` in ``node/web/pages/provisions.js``.
+"""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -426,6 +430,8 @@ def labels_within(label: str) -> tuple[str, ...]:
 KEYS_MAX = 16
 """The number of hospital keys that are derived from a patient's label key."""
 FAMILY_BYTES = 8
+# A mark is as long as any tag: one of the two prefixes below, the family, and two bytes with a bit for each hospital
+# key. The *family* names the patient's label key, from which the hospital keys are derived.
 _TAG_BYTES = 16
 _RECORD = b"CT/own"
 _RULE = b"CT/for"

@@ -15,8 +15,11 @@ from caretrace.protocol.record import Reasons, Tag
 
 LIST_LENGTH_MAX = 64
 PROVISION_DEPTH_MAX = 3
+# The next three limits bound what validators must read for one request. This one is for one consent or exclusion.
 PROVISIONS_MAX = 32
+# For all of a patient's consents that name one grantee. Her exclusions have as many again.
 PROVISIONS_PER_GRANTEE_MAX = 320
+# The practitioners, members, care teams and studies that a root provision names. A role counts as its member.
 GRANTEES_MAX = 64
 MemberRole = Annotated[str, msgspec.Meta(pattern=r"\A[a-z][a-z0-9-]{0,31}/[A-Za-z0-9][A-Za-z0-9-]{0,31}\Z")]
 _Few = msgspec.Meta(max_length=LIST_LENGTH_MAX)

@@ -109,6 +109,7 @@ Parts = TypeVarTuple("Parts")
 Writes = dict[bytes, bytes | None]
 """New values by key. None removes an entry."""
 
+# The cache of each table: how many decoded values it keeps, and how long the encoding of one may be.
 KEPT_MAX = 4096
 KEPT_BYTES_MAX = 384
 

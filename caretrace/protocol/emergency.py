@@ -1,4 +1,9 @@
-"""Transactions and events about emergencies (break-glass access): opening, agreement and review."""
+"""Transactions and events about emergencies (break-glass access): opening, agreement and review.
+
+A clinician *opens* an emergency, which fields call a "case", and may then read without a consent for a limited time.
+Another member must *review* it. If the ledger requires a *second*, a practitioner of another member either signs too,
+or *vouches* beforehand. ``reason`` is a public code, and ``words`` are the encrypted justification.
+"""
 
 from collections.abc import Sequence
 from typing import Annotated, Literal
@@ -13,6 +18,7 @@ from caretrace.protocol.declaring import EventBase, method
 
 CATEGORIES_MAX = 64
 WORDS_READERS_MAX = 16
+# ``WORDS_BYTES_MAX`` and ``SEAL_BYTES`` of ``caretrace.keys.encryption``: each text is padded to one length.
 WORDS_SEALED_BYTES = 560
 VOUCH_S = 15 * 60
 """How long an agreement to an emergency is valid."""

@@ -300,6 +300,7 @@ class Epochs:
         except ReopeningError as error:
             raise EpochError(str(error)) from None
         last = self._links[-1] if self._links else None
+        # A reopening builds on the block that began this epoch, or on a later one that has kept its validators.
         is_handover = last is not None and (header, link.result) == (last.header, last.result)
         place = (header.chain_id, header.epoch, header.validators_hash, link.result.next_validators_hash)
         is_within = place == (self.chain_id, newest.epoch, newest.digest(), newest.digest())

@@ -29,8 +29,11 @@ VERSION_WITH_DISCLOSURES = 1
 RECEIPTS_MAX = 1024
 CERTIFICATE_BYTES_MAX = 32 << 20
 
+# "requested": a holder can still answer. "complete": each has destroyed its key, or has named a law that makes it keep
+# the record. "incomplete": those that have not answered were removed from the network.
 ErasureStatus = Literal["requested", "incomplete", "complete"]
 
+# The struct's tag in MessagePack. It follows the one byte that begins the array.
 _BEGINS = b"\xa7erasure"
 
 

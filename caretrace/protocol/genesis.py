@@ -47,6 +47,8 @@ from caretrace.protocol.versions import NEWEST
 
 GENESIS_BYTES_MAX = 1 << 20
 SCHEMA = "caretrace.genesis/1"
+# A member's keys. The organisation key signs genesis and governance, and stays offline. The node key identifies its
+# node, and signs consensus votes. The service key signs its transactions. The encryption key opens what it is sent.
 KEY_KINDS = ("organisation", "node", "service", "encryption")
 
 
@@ -87,19 +89,26 @@ class Parameters:
 
     block_bytes_max: int = 512 * 1024
     block_tx_max: int = 1000
+    # A "case" is an emergency: the time within which it must be reviewed, and for how long reads may cite it.
     case_review_s: int = 72 * 3600
     case_s: int = 4 * 3600
     clock_ahead_ms_max: int = 5000
     clock_behind_ms_max: int = 5000
     consents_per_grantee_max: int = 64
+    # Quotas of refused requests about one patient in a window: through one member, and of one asker.
     denials_per_member_max: int = 256
     denials_per_pair_max: int = 32
     denials_window_s: int = 3600
+    # A network without transactions makes an empty block after this time.
     idle_block_s: int = 300
+    # If this many emergencies of a member wait for their review, the next one needs a second signer.
     open_cases_per_member_max: int = 8
     payer_tx_per_block_max: int = 1000
+    # For how long a permitted read may be served.
     permit_s: int = 600
+    # After this many blocks, the next validator becomes the primary. 0 means never.
     rotation_blocks: int = 64
+    # The fewest participants of a study that are counted and shown.
     study_count_min: int = 5
     validators_min: int = VALIDATORS_MIN
 

@@ -1,4 +1,9 @@
-"""Transactions and events about members: proposals and votes, keys, officers, evidence, and node addresses."""
+"""Transactions and events about members: proposals and votes, keys, officers, evidence, and node addresses.
+
+One validating member *proposes* a change, and it takes effect once a quorum of them has voted for it. A member's
+*officers* are the keys that sign for its organisation. A *validator* votes on blocks, and an *observer* only follows
+them. The rules are in ``node.ledger.contracts.members``.
+"""
 
 import re
 from collections.abc import Iterable
@@ -229,6 +234,7 @@ def proposal_call(change: Change, evidence: bytes | None = None) -> ProposalCall
     return Propose(change, evidence) if isinstance(change, FirstChange) else ProposeAnyChange(change, evidence)
 
 
+# The protocol version from which on a member can withdraw its own proposal.
 WITHDRAWAL_SINCE = 8
 
 
@@ -252,6 +258,7 @@ class ReplaceKeys(Value, frozen=True):
 class SignedVote(Value, frozen=True):
     """One of two votes for one view and height: its type, what it is for, and the signature under ``vote_preimage``."""
 
+    # A ``block.VoteType``: proposal, prepare or commit.
     kind: Literal[1, 2, 3]
     digest: Bytes32
     result: Bytes32

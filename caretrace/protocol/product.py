@@ -6,6 +6,9 @@ path proves that a serial number is in the list (docs/adr/0038-units-in-runs.md)
 
 Each section has its transactions, then their events. Events name units by number and holdings by id, and never reveal
 who holds them. ``since`` marks a method that a later protocol version has added.
+
+A *unit* is one pack or device. A *holding* is a set of goods that one key holds, such as a container or a shipment.
+That key does not reveal its member. ``product_state`` has the entries that these transactions write.
 """
 
 from typing import Annotated, Literal
@@ -36,6 +39,7 @@ SerialNumber = LotNumber
 """The serial number of a unit. It has the same form as a lot number (application identifier 21)."""
 Number = Annotated[int, msgspec.Meta(ge=0, lt=SERIES_UNITS_MAX)]
 Count = Annotated[int, msgspec.Meta(ge=1, le=SERIES_UNITS_MAX)]
+# How units go out of use.
 Ending = Literal["decommissioned", "destroyed"]
 Reason = Literal["suspect", "damaged", "missing", "returned", "scanned-twice", "serial-twice"]
 """Why units are in quarantine."""

@@ -1,4 +1,8 @@
-"""The status of a pack: the state entries of products, the verdict that follows from them, and its proof."""
+"""The status of a pack: the state entries of products, the verdict that follows from them, and its proof.
+
+``product`` defines unit, series, run and holding. ``judge`` gives the verdict on a commissioned unit from the entries
+of its lot, its series and itself. A verifier without a node calls it on proved entries.
+"""
 
 from collections.abc import Sequence
 from itertools import pairwise
@@ -31,6 +35,7 @@ from caretrace.protocol.receipt import STATE_RECEIPT_BYTES_MAX, ReceiptError, ve
 # Each holding has a key of its own as its holder. The key does not reveal the member that owns it.
 
 
+# ``judge`` returns all but two: a pack is "unknown" or of the "wrong-lot" if its barcode does not fit the ledger.
 Verdict = Literal[
     "genuine", "unknown", "wrong-lot", "expired", "recalled", "quarantined", "dispensed", "duplicate-scan"
 ]
@@ -322,6 +327,7 @@ def meet(runs: Runs, others: Runs) -> bool:
 
 PRODUCT_PROOF_VERSION = 0
 PRODUCT_PROOF_BYTES_MAX = 4 * STATE_RECEIPT_BYTES_MAX
+# The struct's tag in MessagePack. It follows the one byte that begins the array.
 _BEGINS = b"\xa7product"
 _Receipt = Annotated[bytes, msgspec.Meta(max_length=STATE_RECEIPT_BYTES_MAX)]
 V = TypeVar("V")

@@ -3,6 +3,8 @@
 The verifier trusts only the genesis file. Genesis names the first validators, and the chain of epochs the later ones. A
 quorum of them has signed the header and the result. The header covers the transaction, and the result covers the
 outcome and the state (docs/spec/receipt.md).
+
+``scripts/verify_receipt.py`` and ``node/web/js/receipt.js`` take the same steps without this package.
 """
 
 from hashlib import sha256
@@ -239,6 +241,7 @@ STATE_KEY_BYTES_MAX = 256
 STATE_VALUE_BYTES_MAX = 1 << 20
 STATE_RECEIPT_BYTES_MAX = STATE_PROOF.size_bytes_max + STATE_VALUE_BYTES_MAX + 16 * 1024
 
+# The struct's tag in MessagePack. It follows the one byte that begins the array.
 _BEGINS = b"\xa5state"
 
 

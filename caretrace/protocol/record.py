@@ -1,4 +1,13 @@
-"""Transactions and events about records: registration, corrections, copies, releases and erasure."""
+"""Transactions and events about records: registration, corrections, copies, releases and erasure.
+
+The ledger never has a record's content. It has:
+
+* a *commitment*: a keyed digest, against which a reader checks the content (``caretrace.keys.encryption``);
+* a *pointer*: the record's location, encrypted to its *custodian*, which is the member that has registered it;
+* its categories and years in the clear, and its sensitivity labels only as keyed *tags*.
+
+A *holder* is the custodian, or a member with a copy. To erase a record, each holder destroys its data key.
+"""
 
 from typing import Annotated, ClassVar
 

@@ -4,6 +4,9 @@ The arguments of each method are a closed struct in the file of its subject. The
 new form of a method has a new name (``consent.grant/2``). The rules are in ``node/ledger/contracts``.
 
 The last section has the keys under which the state remembers recent transactions.
+
+The *payer* is the member against whose quota a transaction counts. No money is involved. ``declaring.Method`` explains
+the properties of a method, such as ``urgent`` and ``sponsored``.
 """
 
 from collections.abc import Iterable, Sequence
@@ -254,6 +257,7 @@ def is_lasting(call: Value) -> bool:
     match call:
         case ChangeCareTeam():
             # Nobody can take back a signed transaction, so one that lets somebody read must not wait for hours.
+            # Only a change that just removes people from an existing team lasts. Without ``team``, it makes a new one.
             return call.team is not None and not call.joining
         case SetResearchRule() | SetSealedRule():
             # A new rule may permit more than the previous one.
