@@ -92,6 +92,7 @@ class Network:
 class _NetworkClient(Client):
     def __init__(self, home: Path, wallet: Wallet, signer: str | None, homes: list[Path], cut_off: set[str]) -> None:
         super().__init__(home, wallet, signer=signer)
+        # The parent's sessions, made to wait. ``cut_off`` is the network's own set, so a later partition counts too.
         self._sessions = _CaughtUpSessions(**vars(self._sessions), homes=homes, cut_off=cut_off)
 
 

@@ -1,4 +1,11 @@
-"""Responses about access requests, their permits, and the data keys that custodians release."""
+"""Responses about access requests, their permits, and the data keys that custodians release.
+
+The ledger *permits* a read. The *custodian*, which is the member that has the record, then *serves* it: it commits that
+it hands over the key. At last the reader confirms that it is *received*. A permit is *not-served* if it was not served
+and could not be now, for example because it has expired.
+
+A field ``served`` or ``registered`` has the id of that transaction, by which the reader fetches its receipt.
+"""
 
 from msgspec import UNSET, Struct
 
@@ -48,6 +55,7 @@ class AccessPermit(ActorNames, kw_only=True):
     """
 
     actor: Omittable[Did] = UNSET
+    # The hospital through which the ``requester`` reads.
     member: str
     access: Id
     state: str
@@ -58,6 +66,8 @@ class AccessPermit(ActorNames, kw_only=True):
     custodian: str
     requester: Did
     purpose: str
+    # What permits the read: a consent, another ground ("treatment" or "legal-claim"), a study, or an emergency
+    # ("case"). Without any of them, the patient reads, or her delegate.
     consent: Id | None
     ground: Omittable[str] = UNSET
     study: Id | None
@@ -66,6 +76,7 @@ class AccessPermit(ActorNames, kw_only=True):
     height: int
     served_height: int | None
     received_height: int | None
+    # The id of the request. It is null if this node lacks that block.
     transaction: Omittable[Hex | None] = UNSET
 
 
@@ -108,8 +119,10 @@ class ServedRead(Struct, kw_only=True):
     access: Id
     sealed_key: Hex
     served: Hex
+    # Null if this node lacks that block.
     registered: Hex | None
     size: int
+    # The ciphertext, if it was requested and fits into the response. Otherwise the reader fetches it separately.
     content: bytes | None
     details: Omittable[ReadDetails] = UNSET
 

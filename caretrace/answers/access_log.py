@@ -39,9 +39,11 @@ class LogLook(Struct, kw_only=True, tag_field="origin"):
 
     member: str
     hospital: str | None
+    # The hospital's contact for questions.
     ask: str | None
     patient: Did | None
     time: Time
+    # The id of the log entry.
     line: str
     seal: int | None
     actor: str
@@ -101,6 +103,9 @@ class LogCoverage(Struct, kw_only=True):
     reason: str | None = None
     logs: list[str] = []
     sources: list[SourceDays] = []
+    # "listed": the list has the member's entries for this patient. "no-number": the member knows no MRN of hers.
+    # "no-log": it has no log of its own systems. "not-asked": nobody has signed a pass for it. "no-answer": it is
+    # silent.
     state: str
     has_loss: bool = False
 
@@ -118,6 +123,7 @@ class LookPage(Struct, kw_only=True):
     patients: list[Did]
     logs: list[LogCoverage]
     withheld: bool = False
+    # The lowest block that this node has. Above 1, earlier entries of the ledger are missing.
     history_from: int
     time: Time
     more_charts_at: Omittable[str] = UNSET

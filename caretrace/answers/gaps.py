@@ -4,6 +4,7 @@ from msgspec import Struct
 
 from caretrace.answers.fields import Id, Time
 
+# The message for each cause, and so its definition. The web pages have their own words (``node/web/pages/gaps.js``).
 _CAUSES = {
     "copying": "{member} is still copying {what} from its EHR; try again in a few seconds",
     "outdated": "the EHR of {member} has not answered in time, so {what} may be outdated",

@@ -1,4 +1,8 @@
-"""The entries ("lines") of audit trails."""
+"""The entries ("lines") of audit trails.
+
+``node.ledger.views.trail`` makes them. ``caretrace.client.trail_lines`` derives them again from a proof, and compares
+each field. So a new field needs a rule there too, or a place in its ``NODES_WORD``.
+"""
 
 from datetime import datetime
 

@@ -35,6 +35,7 @@ def _is_snomed(code: str) -> bool:
         turned = digit
         for _ in range(place % 8):
             turned = _VERHOEFF_STEP[turned]
+        # The product in the dihedral group of order 10, which Verhoeff's method usually gives as a table.
         check = (check + (turned if check < 5 else -turned)) % 5 + 5 * ((check < 5) != (turned < 5))
     return check == 0
 
@@ -44,6 +45,7 @@ def _is_loinc(code: str) -> bool:
     if not re.fullmatch(r"(LA)?[0-9]{1,6}-[0-9]", code):
         return False
     values = [ord(letter) - 48 for letter in reversed(code[:-2])]
+    # Luhn's method: every second value is doubled, and its digits are added. Letters count by their ASCII code.
     total = sum(value if place % 2 else 2 * value - value // 5 * 9 for place, value in enumerate(values))
     return -total % 10 == int(code[-1])
 

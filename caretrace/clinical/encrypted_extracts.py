@@ -2,6 +2,10 @@
 
 An extract cannot match the commitment of its record, so its custodian's signature takes that place. This module does no
 I/O, so wallets use it too. docs/spec/studies.md describes the bytes.
+
+An *extract* ("view") is a de-identified FHIR resource. A study's *criteria* say which patients it gets, and one patient
+may meet them at different hospitals. So each criterion has a *share* of the key of her extracts. A custodian sends only
+the shares of the criteria that she meets there, and the researcher needs all shares to decrypt.
 """
 
 import zlib

@@ -10,6 +10,7 @@ from cryptography.x509 import load_pem_x509_certificates
 from caretrace.keys.certificates import read_certificates
 from caretrace.keys.server_certificate import ServerCertificate
 
+# How often each side takes its turn in the handshake.
 _FLIGHTS = 3
 
 
@@ -24,6 +25,7 @@ def check_certificate(
     found = f"{served.path} is valid{f' for {host}' if host else ''} until {chain[0].not_valid_after_utc:%Y-%m-%d}"
     if not _objection(served, host, None):
         return "good", found, ""
+    # The highest certificate that the file's chain reaches without a break.
     top = next((lower for lower, upper in pairwise(chain) if lower.issuer != upper.subject), chain[-1])
     issuer = top.issuer.rfc4514_string()
     if top is chain[0] and top.issuer != top.subject:

@@ -2,6 +2,9 @@
 
 ``seal_*`` functions encrypt or wrap, and ``open_*`` functions decrypt or unwrap, as in HPKE. A "sealing key" is a
 person's X25519 encryption key. This module does no I/O, so wallets use it too.
+
+Each ciphertext is bound to a tag such as ``CARETRACE/release/1``, and to an encoded context. Stored data needs these
+bytes, so neither may change. The web pages have their own code for them, in ``node/web/js/blobs.js`` and ``seals.js``.
 """
 
 import hashlib
@@ -468,6 +471,7 @@ def open_label_key(encryption_secrets: Sequence[bytes], sealed: bytes, meant: La
 
 def seal_question(encryption_key: bytes, question: RuleQuestion, chain_id: bytes) -> bytes:
     """Encrypt a request to the patient's hospital. All have one length, which would otherwise reveal the labels."""
+    # The encoding may end with zeros, so one other byte marks where the padding begins.
     padded = (encode(question) + b"\x80").ljust(QUESTION_BYTES, b"\0")
     return _seal(encryption_key, padded, b"CARETRACE/label-question/1" + chain_id + question.patient)
 
@@ -655,6 +659,7 @@ def _open(secret_key: bytes, sealed: bytes, info: bytes) -> bytes:
 # ciphertexts of equal length, some of which nobody can decrypt (docs/spec/records.md, Links).
 
 
+# The content of a link: the other DID (32 bytes), its signing key (32), and its signature (64).
 _LINK_BYTES = 128
 
 

@@ -31,6 +31,7 @@ _FILE_BYTES_MAX = 16 * 1024
 _OPERATIONS_MAX = 4
 _MEMORY_BYTES_MAX = 256 * 1024 * 1024
 
+# A "retired" file has an earlier encryption key of a node, which still opens what was encrypted to it.
 Kind = Literal["patient", "practitioner", "organisation", "node", "retired"]
 KEY_NAMES: dict[Kind, tuple[str, ...]] = {
     "patient": ("signing", "sealing"),

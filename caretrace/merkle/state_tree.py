@@ -222,9 +222,11 @@ class StateTree:
 
     def _changed_subtrees(self, leaves: Mapping[bytes, bytes | None], subtrees: dict[int, Subtree]) -> dict[int, bytes]:
         """Add the changed subtrees to ``subtrees``. Return their hashes at the depth of genesis, by ascending index."""
+        # The path of bucket 0 at the depth of genesis. Paths from ``2 * first`` on are below that depth.
         first = self.bucket_count
         load = self._load
         changed: dict[int, bytes] = {}
+        # The nodes above a deleted entry. They may fit into one bucket again.
         shrunk: set[int] = set()
         for key_hash, leaf in leaves.items():
             path = first + bucket_index(key_hash, self.depth)

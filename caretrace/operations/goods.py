@@ -219,6 +219,7 @@ class Recall(Form, frozen=True, kw_only=True):
     with_contents: bool = False
 
 
+# By the name of the act in the path of ``ACT``.
 FORMS: dict[str, type[Form]] = {
     "commission": Commission,
     "pack": Packing,

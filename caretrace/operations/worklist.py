@@ -8,6 +8,7 @@ from caretrace.answers.emergency import LinkedFiles
 from caretrace.answers.worklist import ActivationResult, DiscoveryResult, OwnCharts, Worklist
 from caretrace.operations.operation import NoQuestion, OfPatient, Operation, ShortText
 
+# What each means depends on the task's kind: see ``WorklistTask``.
 Decision = Literal["same", "different", "done", "staying", "left", "end"]
 
 
