@@ -178,6 +178,7 @@ def _checked_log(session: Session, member: str, pages: Sequence[LogPage]) -> Ver
 
 
 def _is_in_use(page: LogPage) -> bool:
+    # OFFICES_SOURCE is the log source of the registration desk and the privacy officers.
     return bool(page.sealed) or any(line.source != OFFICES_SOURCE for line in page.waiting)
 
 
@@ -248,7 +249,9 @@ _LIST_FIELDS = (
 """The first columns of the list as CSV."""
 
 _LIST_COLUMNS = ("DAY (LOCAL)", "WHO", "HOSPITAL", "WHAT")
+# The groups of rows, with their titles. Without --unfold, all but the first are only counted.
 _FOLDED = {None: "", "lists": "Lists of several patients, such as a ward list", "programs": "Programs"}
+# The words for the actions in a hospital's log, and below for those on the ledger.
 _ACTS = {
     "read": "opened your file",
     "query": "searched your file",
@@ -265,6 +268,7 @@ _OF_LEDGER = {
     "declare-treatment": "declared that it treats you",
     "end-treatment": "ended its treatment",
 }
+# By the ``state`` of a ``LogCoverage``. The other state is "listed".
 _NOT_COVERED = {
     "no-log": "it sends no log of its own system to CareTrace",
     "no-number": "it has linked no hospital number to this key. Ask it to do so",
@@ -370,6 +374,7 @@ def fetch_access_report(session: Session, path: str, query: Query) -> PatientAcc
         covered = msgspec.convert(page.logs, list[_Log], from_attributes=True)
         entries += [each for each in looks if each["origin"] != LEDGER or is_patient_data_access(each)]
         # A hospital that has missed one page has not answered.
+        # Only a member that has answered has ``names``. So later pages replace a coverage only by a failure.
         logs |= {(each.member, each.patient): each for each in covered if not before or not each.names}
         possible_exports += page.possible_exports or ()
         if page.next is None:
@@ -423,6 +428,7 @@ class AccessReportFetcher:
             CareTraceError: the node is not reachable, refused the request, or sent an invalid answer.
         """
         self._whose["pass"] = sign_passes(self._session, self._did, signer=self._signer, may_prompt=self._may_prompt)
+        # The trails on the ledger that the node adds: all, only those of the patient's other charts, or none.
         if trail is None:
             trails = "all"
         elif with_linked:
@@ -579,6 +585,7 @@ def accesses_beside_trail(session: Session, report: PatientAccessReport, trail: 
     in_trail = {each.transaction for each in entries}
     hospitals = report.hospital_names | {each.member: each.hospital for each in entries if each.hospital}
     for row in report.rows:
+        # "same_as" marks an entry of a log that repeats a read or a refusal on the ledger.
         others = [each for each in row.entries if "same_as" not in each and each.get("transaction") not in in_trail]
         if others and not row.folded:
             ((_, who, hospital, what),) = _cells(
@@ -770,6 +777,7 @@ def _brief_findings(hospital: str, checked: _CheckpointComparison, *, is_shown: 
 
 
 def _log_warnings(log: _Log) -> Iterator[str]:
+    # ``names`` is what the hospital shows of its staff: "name", only the "role", or neither.
     if log.state == "listed" and log.names != "name":
         withheld = "names" if log.names == "role" else "names and roles"
         yield f"  It withholds {withheld}. Its reason: {log.reason or 'none given'}"

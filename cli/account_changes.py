@@ -2,6 +2,10 @@
 
 After such a change, everybody's account is new, and gets a new DID. Patients' blocks follow only if the node recognises
 the person (``node.hospital.people.login_accounts``). So ``setup login``, ``login test`` and ``doctor`` warn beforehand.
+
+An *account* is a provider's issuer and a login's *subject*. A *scheme* is the pair of those two settings, and an
+account *fits* it if somebody can log in to that account under it (``node.hospital.sso.account_schemes``). A *block* is
+a patient's exclusion of a person. It follows to a new DID only once the ledger links that with the old one.
 """
 
 from collections.abc import Sequence
@@ -19,6 +23,12 @@ from cli.summary import format_count
 from node.hospital.sso.account_schemes import AccountScheme
 from node.settings.config import GatewaySettings
 
+# What a scheme means for an account:
+# * "unchanged": it fits, so its DID stays.
+# * "linked": its DID is linked with that of an account that fits.
+# * "mapped": the operator has named its new account, so the node will link the two.
+# * "by fhirUser": the issuer stays, and the node can recognise the person by that claim.
+# * "not recognised": blocks will miss the new DID.
 Outlook = Literal["unchanged", "linked", "mapped", "by fhirUser", "not recognised"]
 
 
@@ -31,6 +41,7 @@ class KnownAccounts:
         self.accounts = found.accounts
         self.can_link = found.can_link
         in_force = AccountScheme.of(load_config_in_force(home_of_node(session)).gateway)
+        # A subject may begin with the claim that is in force now, which a new scheme does not know.
         self._claims = [in_force.person_claim]
 
     def value_of(self, subject: str, scheme: AccountScheme) -> tuple[str, str]:
@@ -47,6 +58,7 @@ class KnownAccounts:
             if not current.isdisjoint(account.former_dids):
                 return "linked"
             new = account.mapped_to
+            # A mapping by ``fhirUser`` has no subject, so only its issuer can be compared.
             if new and (new.issuer == scheme.issuer if new.fhir_user else self._fits(new.issuer, new.subject, scheme)):
                 return "mapped"
             return (
@@ -62,6 +74,7 @@ class KnownAccounts:
 
     def format_loss(self, outlooks: Sequence[Outlook]) -> str:
         """Say whose blocks would be lost; empty if nobody's."""
+        # "mapped" and "by fhirUser" still need a link on the ledger. So they are losses too while there can be none.
         changed = sum(each not in ("unchanged", "linked") for each in outlooks)
         if changed and not self.can_link:
             return (

@@ -1,4 +1,8 @@
-"""Decides which commands are administrative changes. Each name also covers the commands below it."""
+"""Decides which commands are administrative changes. Each name also covers the commands below it.
+
+``main`` runs each command through ``run_command``. An administrative one becomes a security event of the node
+(``admin_events``). A new command that changes a node or a network is recorded only if it is listed here.
+"""
 
 from collections.abc import Callable
 

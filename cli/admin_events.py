@@ -25,6 +25,7 @@ from node.settings.home import Home
 
 _FOR_THE_SERVICE = ("found online", "join", "setup")
 """For root, the default home of these commands is that of the installed service."""
+# What /proc/self/loginuid has for a process that no login has started.
 _NO_LOGIN_UID = (1 << 32) - 1
 
 

@@ -62,6 +62,7 @@ from cli.summary import StatusMark, Summary
 
 
 _STANDARD_ERROR = 2
+# After these, a transaction may still be committed.
 _MAY_BE_PENDING = (Exit.UNREACHABLE, Exit.UNVERIFIED, Exit.NOT_COMMITTED, Exit.UNHEALTHY, Exit.INTERRUPTED)
 
 
@@ -256,6 +257,7 @@ def _set_apart(note: str) -> str:
 # --- Commands and groups ----------------------------------------------------------------------------------------------
 
 
+# For the errors of other packages (``_refusals``), by code.
 _HINTS = {
     "backup.database": "free some space if the node's disk is full, then run the command again; older backups stay",
     "backup.cannot_open": "choose another backup or another key: --set NAME, --key FILE",

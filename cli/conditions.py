@@ -1,4 +1,8 @@
-"""Gives commands a node's conditions, also if the node runs a release that does not list them."""
+"""Gives commands a node's conditions, also if the node runs a release that does not list them.
+
+A *condition* is something that is wrong with a node now, with a stable code. A *fault* stops this hospital's work, and
+a *warning* does not. For an older node, they are rebuilt from its ``why_not``, ``warnings`` and ``duties``.
+"""
 
 from collections.abc import Iterator
 
@@ -7,6 +11,7 @@ from msgspec import UNSET
 from caretrace.answers.status import NodeCondition, Status
 from caretrace.protocol.versions import how_to_support
 
+# The conditions with which the other members do not accept this node.
 _SHUT_OUT = ("removed", "key_refused", "not_admitted", "keys_replaced")
 _REMEDY = "see docs/operating/repair.md"
 _CODES_OF_OLDER_TEXTS = {

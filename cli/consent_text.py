@@ -41,6 +41,7 @@ from cli.summary import format_count, format_list, format_local_time
 CONSENT_COLUMNS = ["CONSENT", "STATUS", "EFFECT", "TO", "PURPOSE", "CATEGORY", "LIMITS", "UNTIL", "USES"]
 _CODES = ("purposes", "categories", "actions")
 _VERBS = {"share": "keep copies of"}
+# Why a recipient cannot use an active consent now, by the ``reason`` of a ``DormantRecipient``.
 _DORMANT_REASONS = {
     "revoked": "the hospital has revoked their enrolment",
     "expired": "their enrolment has expired",
@@ -206,6 +207,7 @@ def _as_permit(root: Provision, clauses: list[_Clause]) -> tuple[Provision, list
     (inner,) = permits[0].path
     outer = _stated(root)
     stated = _stated(inner)
+    # The fields in which the two differ. They merge only if the permit just narrows the root's lists of codes.
     both = {name for name in stated.keys() & outer.keys() - {"effect"} if outer[name] != stated[name]}
     is_within = all(name in _CODES and {*getattr(inner, name)} <= {*getattr(root, name)} for name in both)
     if not is_within or (grantees(root) and grantees(inner)):

@@ -1,6 +1,10 @@
 """Encrypts and decrypts a patient's research choices with the wallet's keys, and fetches a researcher's tickets.
 
 A request names a patient together with a study only if the command needs that, because the node's operator can see it.
+
+A *choice* is a research rule or a withdrawal. It is encrypted ("sealed") to the patient and her hospital. The hospital
+gives a researcher a signed *ticket* for a patient who takes part. A choice has a *lock* for each open study, so that
+the hospital cannot sign for one that she has refused. ``node.hospital.research.encrypted_rules`` has that model.
 """
 
 import sys
@@ -94,6 +98,7 @@ def fetch_research_status(session: Session, patient: bytes) -> Json:
     is_opened = found.sealed.opened
     view = decrypt_research_choices(session, profile, may_ask=not is_opened or sys.stdin.isatty())
     shown = fields
+    # The node's response stays only if the node could decrypt the rule, and the wallet could not.
     if view.is_opened or not is_opened:
         results = {each.study: each.results for each in found.studies}
         own = view.show()
@@ -240,6 +245,7 @@ def run_consent_check(session: Session, request: Check) -> tuple[Json, str]:
     checked, answer = call_operation(session, CHECK_READ, request)
     sealed = checked.sealed
     fields = {name: value for name, value in answer.items() if name != "sealed"}
+    # ``sealed``: the result depends on an encrypted rule. It ``is_decided`` if this node has evaluated that.
     if not sealed or sealed.is_decided:
         return fields, ""
     takes_part = _takes_part(session, sealed.patient, request)

@@ -1,4 +1,8 @@
-"""A node's home on this machine: its files and keys, its owner, and the process that runs on it."""
+"""A node's home on this machine: its files and keys, its owner, and the process that runs on it.
+
+A *home* is the folder of one node. Its *card* has the member's name, public keys and addresses, from which the other
+members admit it. The *organisation key* can replace the node's keys, so it is never stored in the home.
+"""
 
 import fcntl
 import os

@@ -51,6 +51,7 @@ _ID_SHOWN = 12
 _WRAPPED_MIN = 16
 """A column is never wrapped narrower than this."""
 _VERDICT_NAMES = {"decision", "ok", "ready", "valid", "verdict"}
+# The verdicts of each colour.
 _WORDS = {
     "green": "genuine good justified permit yes",
     "yellow": "cannot-say doubtful not-here scan-again serial-needed warning",

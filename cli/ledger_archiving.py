@@ -1,4 +1,11 @@
-"""The ledger's half of ``caretrace backup create``. No error here fails the backup of the records."""
+"""The ledger's half of ``caretrace backup create``. No error here fails the backup of the records.
+
+The records are backed up in *sets*. Beside them, the *archive* has the blocks, in encrypted files called *segments*
+(``node.hospital.backup.ledger``). It is *restorable* up to the height that it has without a gap from block 1.
+
+The command calls ``prepare_set`` before it makes a set, ``record_height`` after that, and ``archive`` last. The node
+prunes old blocks by the *status* that is written here, so that must never claim more than the folder has.
+"""
 
 import time
 from collections.abc import Iterator, Sequence

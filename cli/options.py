@@ -1,4 +1,9 @@
-"""Options that many commands share. They give a command its session with a node, or its wallet."""
+"""Options that many commands share. They give a command its session with a node, or its wallet.
+
+A decorator such as ``with_signing_session`` adds the options for node and wallet, and passes the command a ``Session``
+in their place. Before the command, it sends what waits in the wallet's outbox, and resolves the arguments that need the
+node. Afterwards, it adds a warning if the node may be behind.
+"""
 
 import os
 import sys
@@ -366,6 +371,7 @@ def _wallet_people(session: Session, typed: Collection[str]) -> list[str]:
 
     def rank(name: str) -> tuple[bool, bool, bool, bool]:
         is_meant = keys[name] in typed or ("@" in name and name in typed)
+        # The best first: the very key that was typed, a key of a typed person, the key for this member, a plain name.
         return not is_meant, name.partition("@")[0] not in typed, not name.endswith(here), "@" in name
 
     chosen: dict[str, str] = {}

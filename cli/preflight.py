@@ -133,6 +133,7 @@ def find_rekey_risks(status: Status, member: str, *, is_home_running: bool) -> I
     conditions = conditions_of(status)
     if status.name == member:
         is_connected = True
+        # A *twin* is a second machine that runs with the member's node key.
         twins = [each for each in conditions if each.code in ("key_used_elsewhere", "key_reported_elsewhere")]
     else:
         is_connected = any(each.name == member and each.connected for each in status.peers)

@@ -14,6 +14,8 @@ def format_new_member_role(role: str, *, treats: bool) -> str:
 def format_change(wallet: Wallet, change: ProposedChange, *, in_words: bool = False) -> str:
     """Say what a proposal changes. Unless ``is_brief`` or ``in_words``, some kinds have only their subjects."""
     in_words = in_words or is_brief()
+    # The kinds are the tags of the changes in ``caretrace.protocol.members``. Nodes show a vote for a protocol version
+    # as "upgrade", and without ``holds`` it cancels one.
     if change.kind == "upgrade":
         what = "upgrade to" if change.holds else "cancel the upgrade to"
         words: list[object] = [what, "version", change.version, "at", change.at]

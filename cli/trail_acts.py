@@ -29,6 +29,7 @@ from cli.summary import StatusMark, format_count
 
 Entry = TypeVar("Entry", bound=TrailLine)
 
+# What permits a read in place of a consent (``caretrace.protocol.treatment``).
 GROUNDS = {"treatment": " in a declared treatment", "legal-claim": " for a legal claim"}
 _PAUSE_MAX = timedelta(minutes=1)
 _SINGLE_RECORDS_MAX = 3
@@ -216,6 +217,7 @@ def _format_reason(entry: TrailLine) -> str:
         return " in an emergency"
     if entry.ground in GROUNDS:
         return GROUNDS[entry.ground]
+    # HL7's purpose "patient requested".
     if entry.purpose == "PATRQT" and entry.actor == entry.patient:
         return " of their own"
     return f" for {format_purpose(entry.purpose)}" if entry.purpose else ""

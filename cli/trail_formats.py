@@ -325,6 +325,7 @@ def as_excel_tsv(rows: Iterable[Json], first: Sequence[str]) -> bytes:
     Excel accepts commas as separators only in some countries, and misreads UTF-8 without a mark. It reads UTF-16 with a
     mark, and tabs between the cells, everywhere.
     """
+    # ``node/web/js/spreadsheet.js`` writes the same form.
     return BOM_UTF16_LE + _delimited(rows, first, "\t", "\r\n", _cell_of_spreadsheet).encode("utf-16-le")
 
 

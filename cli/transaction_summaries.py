@@ -17,6 +17,7 @@ from cli.layout import format_fields, short_id
 from cli.lookup import wallet_with_display_names
 from cli.summary import Summary, format_count, format_local_time
 
+# A method without a sentence gets a general one. A placeholder that ends in ``_s`` is shown as a local time.
 SENTENCES = {
     "access.ask": "Your request is on the ledger. {patient} can answer it for 14 days.",
     "access.emergency": "An emergency is open for {patient}. The patient's trail shows it.",

@@ -1,4 +1,8 @@
-"""Approves a change so that the command can be repeated, and all members can type the same one."""
+"""Approves a change so that the command can be repeated, and all members can type the same one.
+
+A proposal is *standing* if it is open, or accepted and not undone since. The first member's command proposes the
+change, the next ones vote for that proposal, and later ones have nothing to do.
+"""
 
 from collections.abc import Callable, Sequence
 from typing import TypeVar
@@ -17,6 +21,7 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.members import Change, ProposalCall, Reappoint, VoteOn
 
 T = TypeVar("T")
+# The refusals which say that the change is in force already.
 _IN_FORCE = ("right.same", "office.same")
 
 
@@ -30,6 +35,7 @@ def is_proposal_of(proposal: Proposal, change: Change) -> bool:
     shown = msgspec.to_builtins(proposal.change)
     if isinstance(change, Reappoint) and proposal.change.keys != [key.hex() for key in change.officers.keys]:
         return False
+    # On the ledger, an upgrade is the assignment of a reserved company prefix (``caretrace.protocol.members``).
     kind = "prefix" if proposal.change.kind == "upgrade" else proposal.change.kind
     return kind == change.kind and all(
         shown[name] in (value, encode_did(value), value.hex()) if isinstance(value, bytes) else shown[name] == value

@@ -74,11 +74,14 @@ _PUBLIC_STATUS = frozenset(
 )
 _PUBLIC_PEER = ("name", "connected", "height", "latency_ms", "via", "release")
 _PUBLIC_FINDINGS = ("retention", "disk use", "port", "clock", "backup", "sharing", "feed", "ehr")
+# The texts of these loggers and conditions keep their figures and members' names (``redaction``).
 _NETWORK_LOGGERS = ("caretrace.network", "caretrace.replication", "caretrace.catch_up", "caretrace.snapshot")
 _NETWORK_CONDITIONS = ("behind", "clock_wrong", "disk_full", "link_down", "no_quorum", "no_spare_validator", "stalled")
+# These three read what others write: the node's log line about a condition, any line of its log, and a traceback.
 _INCIDENT = re.compile(r"((?:fault|warning|ended) ([a-z_]+)(?: after \d+ s)?): (.*?)(?:; try: .*)?")
 _TEXT_LINE = re.compile(r"(\d{4}-\d\d-\d\dT[\d:.]{8,12}Z) (DEBUG|INFO|WARNING|ERROR|CRITICAL) +([\w.]+): (.*)")
 _FRAME = re.compile(r'[ |]*File "(.*)", line (\d{1,5}), in ')
+# By the journal's priority.
 _LEVELS = {"2": "CRITICAL", "3": "ERROR", "4": "WARNING", "7": "DEBUG"}
 
 

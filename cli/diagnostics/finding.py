@@ -1,4 +1,8 @@
-"""Joins ``doctor``'s findings with a node's conditions."""
+"""Joins ``doctor``'s findings with a node's conditions.
+
+A *finding* is the result of one check: "good", "doubtful" or "bad". A *condition* is something that the node itself
+reports as wrong. A finding has a ``code`` only if it stands for a condition.
+"""
 
 from collections.abc import Iterable, Iterator
 

@@ -1,6 +1,11 @@
 """A hospital and one member of a network exchange the hospital's card and an invite, and compare six words.
 
 The hospital listens and the member dials it. So a running node never accepts a stranger.
+
+1. The hospital sends its *card*, which has its name and public keys, and its commitment to a nonce.
+2. The member sends the *invite* (``caretrace.protocol.invite``), with both commitments.
+3. The hospital reveals its nonce, and then the member. Both derive the words from these (``spoken_words``).
+4. People compare the words by telephone, and each side confirms. The members still have to vote on the admission.
 """
 
 import secrets

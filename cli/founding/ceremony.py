@@ -2,6 +2,13 @@
 
 Nobody has to trust the inviting hospital. Each founder checks its own entry in the draft, and the words show that all
 have the same draft. One command takes part in one draft only, so nobody can try drafts until the words fit.
+
+1. Each founder sends a ``Hello``: its *card*, which has its name and public keys, and its commitment to a nonce.
+2. The inviting hospital sends the *draft* of the genesis, with all commitments.
+3. All reveal their nonces, and derive six *words* (``spoken_words``), which people compare by telephone.
+4. Each signs the draft. The inviting hospital stores the genesis, and hands it out.
+
+A founder whose connection breaks after it has signed can connect again, and then gets the genesis in place of a draft.
 """
 
 import secrets

@@ -99,6 +99,7 @@ def _decide_sharing(me: JoiningMember, options: NewHospitalOptions, hospitals: S
         discard_typed_input()
         print_status(ABOUT_SHARING)
         shares = ask_briefly("Share for treatment, yes or no", click.BOOL, "Type yes or no.", _ANSWER_S)
+    # ``has_joined``: this command is repeated. These two settings are those of a hospital that shares.
     if me.has_joined and me.config.register_without_key and me.config.discovery_partners:
         # A repeat must not bring back a founder that the operator has since removed from the partners.
         if shares is False:

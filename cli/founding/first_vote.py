@@ -69,6 +69,7 @@ def vote_for_versions(me: JoiningMember, voters: Sequence[str], versions: Sequen
     accepted: dict[int, Proposal] = {}
     with _reporting_failure(_UPGRADE):
         status = _await_releases(session)
+        # An upgrade begins at a whole minute: the first one that leaves the founders time to vote.
         at_s = -(-(int(time.time()) + _VOTING_S) // _MINUTE_S) * _MINUTE_S
         for version in versions:
             require_founders_support_version(status, version)

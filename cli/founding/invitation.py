@@ -1,4 +1,8 @@
-"""An invitation: one line of text with a listening command's address, its node key, and the secret it requires."""
+"""An invitation: one line of text with a listening command's address, its node key, and the secret it requires.
+
+After its prefix, it is base32 of the node key, the secret, the port, the host, and a checksum against typing errors.
+For a "founding", the inviting founder waits. For an "admission", the hospital that wants to join a network does.
+"""
 
 import base64
 import secrets

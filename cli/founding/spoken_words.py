@@ -15,6 +15,7 @@ from caretrace.protocol.members import Admit
 
 NONCE_BYTES = 32
 _SPOKEN = 6
+# One word for each value of a byte. All sides must have the same list, in the same order.
 WORDS = """
 acorn airport almond anchor apple apron arrow artist atlas autumn avocado badger bakery balcony balloon bamboo banana
 barrel basket beaver bicycle biscuit blanket bottle bracelet breakfast bridge broccoli bubble bucket buffalo cabbage
