@@ -46,7 +46,7 @@ export const sha256 = async (bytes) => new Uint8Array(await crypto.subtle.digest
 const DIGITS_MAX = 1000;
 export const BASE32 = 'abcdefghijklmnopqrstuvwxyz234567';
 
-/** The first letter of each kind of id that the pages use. A test compares them with `caretrace/protocol/things.py`. */
+/** The first letter of each kind of id that the pages use. A test compares them with `caretrace/protocol/ids.py`. */
 export const LETTERS = { access: 'a', case: 'b', consent: 'c', record: 'r', study: 's', team: 't', request: 'w', exclusion: 'x' };
 
 /** The text of an identifier, such as `r-…` for a record. */

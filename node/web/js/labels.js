@@ -1,5 +1,5 @@
 // Rules by label (docs/spec/records.md): the patient's hospital puts the tags for all hospitals into a draft.
-// `with_tags` in caretrace/client/provisions.py does the same for the command line.
+// `resolve_label_tags` in caretrace/client/provisions.py does the same for the command line.
 import { secretbox } from '../vendor/noble-ciphers/salsa.js';
 import { hex, join, parseDid, random, unhex, utf8 } from './bytes.js';
 import { byName, inOrder } from './calls.js';

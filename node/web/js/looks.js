@@ -17,7 +17,7 @@ export async function whose(me, status, patient) {
 
 export const fetchLooks = async (me, status, patient, query) => get(me, '/v1/looks', { ...await whose(me, status, patient), ...query });
 
-/** Move each mark into the line that it calls mistaken, as `mistaken`. node/access_log/lines.py does the same. */
+/** Move each mark into the line that it calls mistaken, as `mistaken`. So does node/hospital/access_log/entries.py. */
 export function withMarks(lines) {
   const isMark = ({ action, source }) => action === 'mark-mistaken' && source?.endsWith('caretrace-offices');
   const marks = new Map();
@@ -82,7 +82,7 @@ export function withoutLoggedRefusals(lines, nameOf) {
 
 /**
  * Give `same` to each line of a hospital's system that logs a reading which the ledger has too: the line of that reading.
- * `nameOf` returns the name for a DID. node/access_log/lines.py does the same.
+ * `nameOf` returns the name for a DID. So does node/hospital/access_log/entries.py.
  */
 export function withSameReads(lines, reads, nameOf) {
   // By person and period, so that a search needs only three periods.

@@ -1,4 +1,4 @@
-// A table that spreadsheets open in every country, in the form of `as_spreadsheet` in cli/trail_formats.py.
+// A table that spreadsheets open in every country, in the form of `as_excel_tsv` in cli/trail_formats.py.
 
 /** @param {unknown[][]} rows */
 export function encodeSpreadsheet(rows) {
