@@ -6,7 +6,7 @@ desk ends it, or a permission on the same form is provably later. In doubt it ho
 
 Example: an undated Consent refuses in March, and another undated one permits on the same form in May. She may have
 signed that one first, so the refusal is ``unclear``: it holds, and the desk gets a task. A permission that is dated in
-April ends it.
+the middle of April ends it.
 """
 
 from collections import defaultdict

@@ -4,9 +4,11 @@ The ledger gives a reader grounds: a consent, a treatment, an emergency. The pat
 any of her charts. A protection, an opt-out and a freeze take more. Names, details, contacts, addresses, links, lists
 and gaps all follow from what is left. Nothing here reads the disk: ``ReleasePolicyFactory`` loads the restrictions.
 
-A *block* is an exclusion that forbids this reader everything. It counts in the chart itself, in those that the patient
-has *linked* with it, and in those that are only *possibly* hers (``person``). ``_after_blocks`` has the grounds that
-the blocks leave, and ``_after_all_restrictions`` those that a protection, an opt-out and freezes leave too.
+A *block* is an exclusion that forbids this reader all records for a purpose. A standing denial of all records blocks a
+treatment too. Only an exclusion for emergencies blocks break-glass access. A block counts in the chart itself, in those
+that the patient has *linked* with it, and in those that are only *possibly* hers (``person``). ``_after_blocks`` has
+the grounds that the blocks leave, and ``_after_all_restrictions`` those that a protection, an opt-out and freezes leave
+too.
 
 The causes of an unlisted chart are ``excluded`` for a block in her own or a linked chart, ``in_doubt`` for a block that
 is only in a possible one, and ``not_released`` for a protection or an opt-out.

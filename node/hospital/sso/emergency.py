@@ -1,9 +1,9 @@
 """Starts break-glass access, and vouches for that of other hospitals, for users with a recent login.
 
-If reviews of earlier emergencies pile up or are overdue, or one has found fault, the ledger may ask for a *second*: a
-clinician of another hospital who agrees (``emergency.second_needed``). The refusal has a short number, which the
-physician reads to that colleague. The colleague *vouches*, and the physician opens the emergency again. A ``case`` is
-an emergency's id, and ``words`` are its justification.
+If reviews of earlier emergencies pile up or are overdue, or one was judged unjustified, the ledger may ask for a
+*second*: a clinician of another hospital who agrees (``emergency.second_needed``). The refusal has a short number,
+which the physician reads to that colleague. The colleague *vouches*, and the physician opens the emergency again. A
+``case`` is an emergency's id, and ``words`` are its justification.
 """
 
 from caretrace.answers.status import MAY_YET_OPEN

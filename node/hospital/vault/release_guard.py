@@ -1,7 +1,8 @@
 """Makes older releases refuse a store, and its backups, if they would serve what is wrong or must stay closed.
 
 A release refuses a database whose ``user_version`` it does not know. That version follows from *marks*: rows that say
-that the store has had some kind of data. All marks are of the kind ``derived``, whatever they are about.
+that the store has had some kind of data. All marks are of the kind ``derived``, whatever they are about. Waiting rows
+of the kind ``INBOX`` raise the version too, without a mark.
 
 To add one, name its row here and give it a version in ``_VERSION_BY_ROW``. Call ``store_marks.mark_store`` before
 storing the data. A new version also needs ``marked_version`` in ``rows``, and its sentence in docs/spec/store.md.

@@ -218,7 +218,7 @@ def decide_request(
         if not decision.is_permitted:
             raise attempt.refused("consent.denied")
         limits = count_consent_use(state, decision.consent, request)
-    # The break-glass access that the permit cites. That of a patient or a delegate is ignored: they need none.
+    # The break-glass access that the permit cites. A patient or a delegate needs none, so theirs is ignored.
     cited = None
     if decision is not OWN and arguments.case is not None:
         cited = (arguments.case, load_emergency(state, arguments.case))

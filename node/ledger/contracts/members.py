@@ -627,7 +627,8 @@ def _check_not_awaited(keys: dict[KeyKind, bytes], time_ms: int, state: StateRea
 
 
 REKEY_PAUSE_MS = 24 * 3600 * 1000
-# Officers whom the members have appointed begin after this time, unless the present ones object by ``SetOfficers``.
+# Officers whom the members have appointed begin after this time, unless the present ones object by ``SetOfficers``. An
+# appointment with ``at_once`` does not wait.
 OBJECTION_MS = 7 * 24 * 3600 * 1000
 
 

@@ -167,7 +167,7 @@ NAMED_MAX = 3
 DAY_MAX = 9999_12_31
 UNDATED = (0, DAY_MAX)
 
-# By the results of ``first_unmatched_criterion``. "kind" stands for none: the root matches, but not for all aspects.
+# The keys are the results of ``first_unmatched_criterion``, except "kind": the root matches, but not for all aspects.
 _DIFFERENCES = {
     "period": "is not in force at this time",
     "actor": "is for others",

@@ -989,7 +989,6 @@ def _reached(start: bytes, neighbours: Callable[[bytes], Iterable[bytes]]) -> li
 # be taken out.
 
 
-# Containers nest at most this deep.
 DEPTH_MAX = 8
 
 

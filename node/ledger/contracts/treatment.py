@@ -31,7 +31,7 @@ from node.ledger.contracts.signers import acting_member, active_member_or_succes
 # From protocol version 3 on, the members vote on who treats. A later observer has no entry until that vote.
 
 
-# Without an entry, a hospital's break-glass accesses need a second hospital. With False, it has none (``emergency``).
+# Without an entry, a hospital's break-glass accesses need a second hospital. With False, they are refused.
 TREATING = Table(Key("treating").by_name("member"), bool, "Whether a member treats patients, once that is decided")
 
 

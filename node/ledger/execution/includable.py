@@ -522,8 +522,7 @@ def select_transactions(
         if len(included) >= genesis.parameters.block_tx_max:
             left += ordered[place:]
             break
-        # ``size`` keeps the block quick. Each payer still gets one ordinary transaction in, so that none waits for
-        # ever.
+        # ``size`` keeps the block quick. Each payer still gets one ordinary transaction in, so that none starves.
         is_cut = len(included) >= size and transaction.body.payer in served and is_ordinary(transaction)
         if is_cut or (made and _comes_too_early(transaction, made, parent)):
             left.append(transaction)

@@ -205,8 +205,7 @@ class DenialCounts:
         told = events[0]
         assert isinstance(told, _Refusing), "these have refusals"
         # ``room`` is how many of these refusals are within all limits. ``doubled`` is the new count if it is beyond a
-        # limit and has reached a further power of two, and else 0. With a limit of 32, that is at 64, 128, 256 and so
-        # on.
+        # limit and has reached a further power of two, and else 0. With a limit of 32, that is at 64, 128 and so on.
         room = count
         doubled = 0
         for key, most in _keys(transaction, told.patient, self._state, self._parameters):

@@ -155,8 +155,7 @@ def execute_block(
     first.
     """
     overlay = StateOverlay(parent.state)
-    # A header may state an older version than it follows (``node.ledger.contracts.protocol``). The state has the real
-    # one.
+    # A header may state an older version than the one in force (``node.ledger.contracts.protocol``).
     version = max(header.version, version_in_force(overlay))
     overlay.apply(protocol_version_writes(overlay, version, header.height))
     for reopening in parent.reopenings:

@@ -29,8 +29,7 @@ def show_end_of_access(state: StateReader, reader: bytes, chart: bytes, time_ms:
             continue
         end_ms = _end_ms(consent, time_ms)
         if _is_in_force(consent, time_ms):
-            # The caller knows that the reader may not read. So a consent in force counts as ended by the last
-            # exclusion.
+            # The caller knows that the reader may not read. So the last exclusion has ended this access.
             if not exclusions_ms:
                 return UNSET  # It is paused, or used up.
             end_ms = max(exclusions_ms)

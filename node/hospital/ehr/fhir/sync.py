@@ -649,7 +649,7 @@ class ChartSynchroniser:
                 size_bytes = 0
         if batch:
             await self._ingest_batch(target, batch, sync_result)
-        # Ingested, but with a problem: the empty digest makes the next pull try again.
+        # These were ingested with a problem. The empty digest makes the next pull try again.
         for name in {each.entry for each in sync_result.problems} & sync_result.outcomes.keys() & changed.keys():
             target.copies.entries[name] = replace(target.copies.entries[name], digest="")
 

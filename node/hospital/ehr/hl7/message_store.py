@@ -239,7 +239,7 @@ class Hl7MessageStore:
             if await in_thread(self._must_have_no_chart, mrns):
                 return "withheld"
             raise Hl7MessageError(NO_CHART, "no chart has the MRN in PID-3; the message waits for the registration")
-        # After a freeze or during a hold, the message waits. Any other obstacle, such as an opt-out, withholds it.
+        # During a freeze or a hold, the message waits. Any other obstacle, such as an opt-out, withholds it.
         obstacle = await self._synchroniser.why_blocked(chart)
         if obstacle == FROZEN or (not obstacle and await in_thread(self._index.store.is_held, chart)):
             detail = "the patient's identity is in doubt; the message waits for the registration desk"

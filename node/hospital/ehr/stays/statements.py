@@ -1,8 +1,7 @@
 """Reads what an HL7 v2 message says about its visit.
 
-The ADT event decides if it is an admission, a discharge, a plan or a cancellation. Other messages count by their
-patient class (PV1-2) and their times (PV1-44, PV1-45), mostly as weaker evidence. ``visits`` explains the result's
-fields.
+An admission, a discharge, a plan or a cancellation counts by its ADT event. Other messages count by their patient class
+(PV1-2) and their times (PV1-44, PV1-45), mostly as weaker evidence. ``visits`` explains the result's fields.
 """
 
 from datetime import datetime
@@ -24,7 +23,7 @@ ADMISSIONS = (*ARRIVALS, *CLASS_CHANGES, CANCELLED_DISCHARGE)
 _CANCELLED_PLANS = [code for code, event in CANCELLATIONS.items() if event is VisitEvent.PLAN_CANCELLED]
 _CANCELLED_VISITS = [code for code in CANCELLATIONS if code not in _CANCELLED_PLANS]
 DISCHARGES = (DISCHARGE, *_CANCELLED_VISITS)
-# They move an account, or a visit, to another patient.
+# These events move an account, or a visit, to another patient.
 VISIT_MOVES = ("A44", "A45")
 _STATES: dict[str, tuple[VisitState, Evidence]] = {
     **dict.fromkeys(ADMISSIONS, ("open", Evidence.VISIT_EVENT)),
@@ -100,7 +99,6 @@ def _state_of(notice: Hl7Event, *, is_ahead: bool, is_discharged: bool) -> tuple
     if is_discharged:
         return "ended", Evidence.VISIT_EVENT if is_adt else Evidence.PATIENT_CLASS
     if by_event:
-        # An admission that lies ahead counts as a pre-admission.
         return _STATES["A05"] if is_ahead and by_event[0] == "open" else by_event
     if is_ahead:
         return "planned", Evidence.PATIENT_CLASS

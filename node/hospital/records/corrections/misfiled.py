@@ -472,7 +472,8 @@ _LINK = re.compile(f"{RECORD_URN}({IdKind.RECORD.prefix}{DIGIT}+)".encode())
 _UUID = re.compile(rb'"urn:uuid:([^"]+)"')
 _RECORDS_MAX = 1 << 40
 _UNREADABLE = (BlobError, SealError, BlobDamagedError, BlobNotFoundError, FhirError)
-# After these errors, the record is blocked in the wrong chart, and the move goes on. Any other ends the request.
+# After these codes, and after an ``_UNREADABLE`` error, the record is blocked in the wrong chart, and the move goes on.
+# Any other error ends the request.
 _ONLY_THIS_RECORD = ("record.erased", "record.unclear", "record.too_large", "record.not_held")
 
 

@@ -73,7 +73,7 @@ log = logging.getLogger("caretrace.custody")
 
 COMMIT_S = 20.0
 """How long a correction waits until the ledger has the record that it corrects."""
-# A version remembers so many further addresses under which it came, and learns no names once it has more than 128.
+# A version keeps its last ``ALIASES_MAX`` further addresses. With more than ``NAMES_MAX`` names, it gets no new ones.
 ALIASES_MAX = 4
 NAMES_MAX = 128
 

@@ -31,7 +31,8 @@ from node.ledger.contracts.record_state import load_holders, load_versions, memb
 from node.ledger.views.rendering import walk_linked_list
 from storage.ledger import Ledger
 
-# If a content's clinical time is this much after a lost record's registration, but less than a day, it is another one.
+# A content is not the lost record if its clinical time is later than that record's registration by more than this, and
+# by less than a day.
 _CLOCKS_APART_MS = 300_000
 _DAY_MS = 86_400_000
 

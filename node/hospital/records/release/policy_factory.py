@@ -218,7 +218,8 @@ class ReleasePolicyFactory:
             restrictions = restrictions_of(entry.patient)
             limits = derivations.limits_of(record, entry, facts)
             closed = limits.refusal_code or self._why_closed(record, entry, restrictions)
-            # None: it is no original. Empty: an original that other hospitals may get. Else their refusal code.
+            # None: it is no original. Empty: an original that other hospitals may get. Otherwise the code of their
+            # refusal.
             closed_to_others = None
             if limits.withdrawn_from:
                 closed_to_others = self._messages.refusal_of_withdrawn_excerpt(state, limits.withdrawn_from) or None

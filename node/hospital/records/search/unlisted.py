@@ -4,9 +4,10 @@ Lists come from the ledger, which knows less than a custodian. So the reader's n
 a search. What a read refuses silently is simply left out. A gap without types or ids replaces the records that a
 protection, an opt-out or another chart's exclusion may close.
 
-A custodian first answers with its *scope*. With ``all``, it has nothing to hide. With ``none``, the whole chart is
-closed to this reader there. With ``some``, it is asked again about each record. If it then does not answer, those
-records are left out, with the gap ``unreachable``. A custodian that never gave its scope is listed by the ledger.
+A custodian first answers with its *scope*. With ``all``, this filter passes all its records, although a read may still
+refuse some (``silently_refused`` asks for those). With ``none``, the whole chart is closed to this reader there. With
+``some``, it is asked again about each record. If it then does not answer, those records are left out, with the gap
+``unreachable``. A custodian that never gave its scope is listed by the ledger.
 """
 
 import copy

@@ -27,7 +27,7 @@ from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError
 from node.ledger.contracts.record_state import load_versions
 
-# A lost record with only these categories is no report or letter, so no result or attachment is its part.
+# A lost record with only these categories is neither a report nor a letter, so no result or attachment is its part.
 _WITHOUT_PARTS = frozenset({"allergy", "condition", "immunization", "procedure", "medication", "device"})
 _LETTERS = frozenset({"document", "note"})
 _PART_TYPES = frozenset({"", "Binary", "DiagnosticReport", "DocumentReference", "Media", "Observation"})

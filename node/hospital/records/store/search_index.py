@@ -86,7 +86,8 @@ _FIELDS_REVISION = 2
 """Raise it when ``search_fields_of`` returns something else for the same content."""
 _RELEASE = f"{version('caretrace')}+{crc32(msgspec.json.encode(DATES)):x}.{_FIELDS_REVISION}"
 """Pages of another release, or for other search parameters, are rebuilt."""
-# This metadata value is ``_origin`` as of the last pass over all patients. ``_EVERYBODY`` is the job for such a pass.
+# ``_EVERYBODY`` is the job that indexes all patients. Afterwards ``_origin`` is stored under ``_NOTE``, so the job is
+# repeated only if that changes or is removed.
 _NOTE = "index for searches"
 _EVERYBODY = b""
 _WRITING = Lock()

@@ -63,7 +63,7 @@ def reconcile(workspace: PlanningWorkspace, history: ClinicalFactHistory, resolu
         return
     stating = {each.original for each in history.statements if each.is_current and each.content == current.content}
     is_shown = bool(document) and _shows(workspace, record, current.content)
-    # This original has the content that counts. Otherwise one that has it must be converted again.
+    # If this original has the content that counts, it delivers that. Otherwise one that has it is converted again.
     if delivery := workspace.contents.get((history.name, current.content)):
         # An unchanged record follows this original's labels only if no other original states its content.
         may_relabel = is_shown and stating == {workspace.newest}

@@ -54,7 +54,6 @@ def find_stated_topics(workspace: PlanningWorkspace, content: bytes) -> None:
     if before and now and {*now.tags} <= {*before.tags}:
         # A guess stays a guess, even if today's words and settings would not repeat it.
         unexplained -= topics.labels - workspace.cache.senders_labels
-    # Every version must be an original without ``LABELLED``, and every label must be explained.
     is_guessed = roles == {ConversionRoleFlags.ORIGINAL} and unexplained.isdisjoint(topics.labels)
     row.frees_allergies = is_guessed
     topics.stated = unexplained if is_guessed else unexplained | topics.labels
