@@ -102,7 +102,7 @@ async def precompute_tree_upgrade_hashes(state: State) -> None:
     while not state.splits:
         upgrade = scheduled_upgrade(state)
         now_s = time.time()
-        # The time since the last round has reached the time that is left, so half of it has passed.
+        # The next round is due halfway between the last one and the upgrade.
         if upgrade and upgrade.version == SPLITS_SINCE and now_s - last_s >= upgrade.at_ms / 1000 - now_s:
             await _take_turns(state.split_ahead())
             if not last_s:

@@ -336,8 +336,8 @@ def await_quorum_and_sync(session: Session) -> None:
         have = standing.quorum.have
         need = standing.quorum.need
         # Attack: a member claims a height that does not exist, so that others cannot replace a stolen key.
-        heights = sorted(peer.height for peer in standing.peers if peer.height is not None)
         # So the median counts, and not the greatest height.
+        heights = sorted(peer.height for peer in standing.peers if peer.height is not None)
         middle = heights[(len(heights) - 1) // 2] if heights else 0
         if standing.height >= middle and have >= need:
             return

@@ -46,7 +46,7 @@ class UpgradePlanner(ProtocolSupport):
             raise CareTraceError("upgrade.already_accepted", detail, hint=hint)
         if at_s <= time.time():
             raise CareTraceError("upgrade.too_late", "The time of the upgrade has passed.", hint="give a later --at")
-        # ``-(-a // b)`` divides and rounds up.
+        # An upgrade begins at a whole minute, so round up.
         return Upgrade(version, -(-at_s * 1000 // _MINUTE_MS) * _MINUTE_MS).proposed_by(self.name)
 
     def cancellation(self, version: int) -> AssignPrefix:

@@ -2,7 +2,8 @@
 
 1. The patient chooses *parties* in advance: people, and at most one hospital's registration desk.
 2. One party *starts* a recovery by naming the new key.
-3. A party of another member *confirms* the same key. From then on, the old key has seven days to object.
+3. A second, independent party *confirms* the same key. If a desk is the only party, any other hospital's desk may do
+   that. From then on, the old key has seven days to object.
 4. The new key *finishes* the recovery. The DID stays the same.
 
 The ledger enforces these rules, in ``node.ledger.contracts.people``.

@@ -4,8 +4,8 @@ All imports use ``classify_resource``. It is pure, reports its guesses, and refu
 
 Consents and exclusions select records by *category*, *days* and *labels*. So the result decides who may read a record,
 and a missing value can reveal what a patient has excluded. Therefore a record gets the categories, days and labels of
-all that is embedded in it, and one with an unreadable document gets those of ``UNREADABLE``, which every exclusion
-hits.
+all that is embedded in it. One with an unreadable document gets those of ``file_formats.UNREADABLE``, so that every
+exclusion applies to it.
 
 A *topic* is a label, or the category ``genetics``, that words or codes suggest (``sensitive_topics``). A *guess* is a
 message to the sender about something that was inferred. *Hints* are what a person has stated. They add to what the

@@ -77,7 +77,7 @@ class IncrementalChunkWriter:
         self._salt = sha256(msgspec.json.encode([secret, self._encrypted_to])).digest() if secret else b""
         self._chains: list[list[str]] = []
         self._earlier: list[str] = []
-        # A set's name begins with its day (8 characters) and its hour (11).
+        # The first 8 characters of a set's name are its day, and the first 11 its day and hour.
         today = [each for each in backups.names() if each[:8] == name[:8]]
         self._is_first_of_hour = not any(each[:11] == name[:11] for each in today)
         with suppress(BackupError):  # A damaged list is named when the new set is complete.

@@ -522,7 +522,7 @@ class PharmacistActionRecorder(Worker[LedgerUnitId]):
     async def _report(self, handover: PharmacistDispensingAction, unit: LedgerUnitId) -> None:
         pack = Pack(handover.gtin, handover.serial)
         # If the ledger refuses the report, or has another recipient by now, a recall must still find this one.
-        # As a part, the entry does not compete with the one that has the ledger's dispensing.
+        # ``is_part`` keeps this entry from counting as the pack's own dispensing, which another entry may have.
         off_ledger = replace(self._stock_store.dispensings.entry_of(handover), is_part=True)
         try:
             # An earlier attempt may have been committed after its time limit.

@@ -1,7 +1,8 @@
 """The routes that freeze a patient's chart, and that list and correct its possible duplicates.
 
-A *freeze* blocks all reads of a chart at every member, for example after an impostor has *claimed* it: has got a key
-for a chart that had none. It is a signed hold that members send to each other, off the ledger.
+A *freeze* blocks reads of a chart, for example after an impostor has *claimed* it: has got a key for a chart that had
+none. It is a signed hold that members send to each other, off the ledger. It covers the freezing member's own records
+and copies, or all records if that member is or was the patient's hospital (docs/spec/records.md).
 
 A *possible match* is a chart that may be the same person's. Its exclusions apply to this chart too, until somebody
 *separates* the two. Their link then has the grade ``distinct``. In names, a ``file`` is a chart.

@@ -3,8 +3,9 @@
 An *entry* (``GivenItem``) says who got a device, so that a recall finds her. Only this hospital stores it. An entry is
 *unnamed*, with an empty ``patient``, if the hospital may not record her name with it. A recall then only counts it.
 
-Staff need no consent for these lists, but the patient's exclusions hide entries from them. ``implant_pages`` uses the
-same functions, so that neither set of routes reveals what the other hides.
+Staff need no consent for these lists, but the patient's exclusions hide the entries that they have not recorded or
+corrected themselves. ``implant_pages`` uses the same functions, so that neither set of routes reveals what the other
+hides.
 """
 
 from fastapi import Request

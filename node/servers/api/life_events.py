@@ -4,9 +4,9 @@ The ledger knows neither, so only the hospital's own node can.
 
 ``POST /v1/sponsor`` asks here before it adds the member's signature. The hospital refuses:
 
-* to appoint a guardian alone beyond a child's 18th birthday, unless the desk has seen a legal ground;
+* to be the only signer of a guardianship beyond a child's 18th birthday, unless the desk has seen a legal ground;
 * to recover the key, or hand over the chart, of a patient who has died;
-* to end a delegate whom a living patient has chosen herself, or that delegate's consents.
+* to end a delegation that a living patient has made herself, or to revoke the consents that this delegate has signed.
 """
 
 from datetime import UTC, datetime

@@ -87,7 +87,7 @@ async def refuse_old_client_erasure_proof(request: Request, ledger: Ledger, reco
 
 def _skips_disclosures(request: Request) -> bool:
     """Tell whether the client accepts a proof with a disclosure that it cannot decode. Release 0.5.0 rejects it."""
-    # ``FORM`` is the last protocol version that changed the form of proofs. Release 0.5.0 names that one.
+    # ``FORM`` is the last protocol version that changed the form of proofs. It is the newest that 0.5.0 knows.
     return FORM < _program_version(request) < DISCLOSURES_SINCE
 
 

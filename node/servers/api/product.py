@@ -449,7 +449,7 @@ class ImplantRoutes:
 # The verification messages follow GS1's Lightweight Messaging Standard (VRS, DSCSA), in GS1 US's implementation
 # guideline 1.3.
 
-# The ``verdict`` for the answers that it has no word of its own for.
+# The field ``verdict`` has fewer values than ``answer``. These answers get the nearest one.
 _VERDICTS = {"sent": "not-here", "given-here": "dispensed"}
 
 

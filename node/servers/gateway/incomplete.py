@@ -35,8 +35,7 @@ RAW_MESSAGE = "record.raw_message"
 _NOT_SEARCHED = "search.not_searched"
 _ERASED = "record.erased"
 _OBJECTED = "registration.objected"
-# The hospital does not release its records to this reader. With ``record.in_doubt``, the patient may have excluded the
-# reader in a matched chart.
+# The hospital does not release its records for this request, for example because the patient has opted out.
 _NOT_RELEASED = "record.not_released"
 # No consent covers the record, it is another patient's, it is another hospital's HL7 v2 message, or the patient has
 # objected. ``searches`` still reports some of these, if the custodian has named the record.

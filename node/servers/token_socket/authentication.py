@@ -12,7 +12,7 @@ clients, staff and staff roles may also use the operator's routes that name them
 5. A person with a role and the scopes in ``staff`` is admitted. On the socket's ``own`` routes, nobody else is.
 6. Any other person is checked by the rule in ``people``, as if they had signed the request.
 
-In the cases 2 to 5, the node's other routes show only what concerns this member.
+In the cases 2 to 5, all routes but the socket's own show only what concerns this member.
 """
 
 from collections.abc import AsyncIterator, Collection

@@ -1,4 +1,4 @@
-// Checks lines of a hospital's own log against its seals on the ledger.
+// Checks the entries (lines) of a hospital's access log against its checkpoints (seals) on the ledger.
 // The same steps in Python: node/hospital/access_log/entries.py.
 import { sha256 } from '../vendor/noble-hashes/sha2.js';
 import { fromBase64, hex, join, same, utf8 } from './bytes.js';

@@ -17,7 +17,7 @@ import { doing, h, say, summary, sure } from './view.js';
 
 // The same as CLOSING in caretrace/protocol/consent.py.
 const ACTIONS = ['read', 'correct', 'share'];
-// A protocol version.
+// The first protocol version in which a guardian may ask for an erasure.
 const GUARDIANS_ERASE_SINCE = 5;
 const AT_ONCE = 50;
 
