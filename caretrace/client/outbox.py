@@ -101,7 +101,7 @@ class Outbox:
         """Use a folder, which is created when the first transaction is stored."""
         self.folder = folder
         self.unreadable: list[Path] = []
-        """The files that ``calls`` has skipped: they are damaged, or come from a later release."""
+        """The files that ``entries`` has skipped: they are damaged, or come from a later release."""
 
     @property
     def undecided_emergencies(self) -> "Outbox":

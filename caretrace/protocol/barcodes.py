@@ -349,9 +349,8 @@ _GERMAN_NUMBER = re.compile(r"(?:PZN)? ?-? ?[0-9]{8}", re.IGNORECASE)
 _GERMAN_PPN = re.compile(r"(11[0-9]{8})([0-9]{2})")
 
 Identifiers = Mapping[str, tuple[str, int]]
-# Both tables map an identifier in the text to its key in ``Elements``, and to the length of its value.
+"""Maps an identifier in the text to its key in ``Elements``, and to the length of its value; 0 if that varies."""
 _GS1: Identifiers = {"01": ("01", 14), "17": ("17", 6), "11": ("11", 6), "10": ("10", 0), "21": ("21", 0)}
-"""The GS1 identifier with the same meaning as each IFA identifier, and the length of its value; 0 if that varies."""
 _IFA: Identifiers = {
     "9N": ("9N", 12),
     "8P": ("01", 14),
@@ -360,6 +359,7 @@ _IFA: Identifiers = {
     "1T": ("10", 0),
     "S": ("21", 0),
 }
+"""An IFA identifier's key is the GS1 identifier with the same meaning, if there is one."""
 _BLANKS = re.compile(r"[^\S\x1c-\x1f]+")
 """Blanks without the separators of barcodes. ``str.split`` drops these too, which changes numbers."""
 _UNDIVIDED_LENGTH_MAX = 120
