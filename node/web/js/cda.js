@@ -49,6 +49,7 @@ function readSection(section, depth) {
 function readAttachment(body) {
   const content = [...body.childNodes].filter((node) => node.nodeType === node.TEXT_NODE || node.nodeType === node.CDATA_SECTION_NODE).map((node) => node.textContent).join('');
   return {
+    // A compressed body is not unpacked here, so it must not be read as its stated type.
     contentType: body.hasAttribute('compression') ? 'application/octet-stream' : body.getAttribute('mediaType') ?? 'text/plain',
     data: body.getAttribute('representation') === 'B64' ? content.replace(/\s/g, '') : base64(utf8(content.trim())),
   };

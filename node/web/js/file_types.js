@@ -2,6 +2,9 @@
 // The table and its rules are those of the commands (caretrace/client/media_types.py). But a page saves no web page or XML as such, which a click could run.
 import { BEGINNING_BYTES, FILE_TYPES } from './file_type_table.js';
 
+// In the table, a `signature` is a beginning that no other format has, so it overrules the stated type and name.
+// `hints` are lower-case beginnings that only suggest a format, so they count last. Both are sought in the first
+// `BEGINNING_BYTES` of a file. `mayRun`: a browser that opens such a file runs its scripts.
 const SAFE_TYPES = FILE_TYPES.filter(({ mayRun }) => !mayRun);
 const SHOWN_BY_BROWSERS = ['pdf', 'png', 'jpg'];
 const ID_CHARACTERS = 12;

@@ -1,4 +1,8 @@
 // Remembers the calls that this browser no longer sends. A hospital may have one already, and commit it until it expires.
+//
+// Sharing still counts such a grant as pending (pages/sharing/pending_grants.js). An entry of outbox.js has the signed
+// call as `envelope`. One that `isAsked` has expired already, so it is not remembered. `tried` gives null if the
+// browser refuses its storage.
 import { base64, fromBase64 } from './bytes.js';
 import { nowS } from './node.js';
 import { forget, left, tried } from './outbox.js';

@@ -5,6 +5,8 @@
  * @typedef {{ from: number, width: number }} Span
  */
 
+// Each night is shaded from midnight to this hour, unless the timeline has more than `DAYS_SHADED` days. At most
+// `DAYS_NAMED` days get a label.
 const NIGHT_ENDS = 5;
 const DAYS_NAMED = 6;
 const DAYS_SHADED = 62;

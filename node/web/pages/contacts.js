@@ -6,6 +6,8 @@ import { html } from './template.js';
 
 /**
  * Return a text with a link for each telephone number in it. The "(0)" of "+44 (0)20" is not dialled.
+ * A number has at least 7 characters, such as "030 1234-56", and is no part of a word or an address. `split` puts the
+ * numbers at the odd places.
  * @param {string} text
  */
 export const withPhoneLinks = (text) => text.split(/((?<![\w@./])[+(]?\d[\d ()./-]{5,}\d(?![\w@]))/).map((piece, place) =>

@@ -1,4 +1,7 @@
 // A patient's agreement that their hospital's registration desk may help to replace a lost key, after an identity check.
+//
+// The patient names parties who may together replace her key. The desk counts as one of `PARTIES_MAX`. The ledger
+// refuses too few of them ('recovery.parties'), and people who are all of one hospital ('recovery.one_member').
 import { parseDid, unhex } from '../js/bytes.js';
 import { commit } from '../js/ledger.js';
 import { get } from '../js/node.js';

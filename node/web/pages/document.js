@@ -79,6 +79,7 @@ async function recordsPart(here, overview, told) {
     const listed = await file.list(category);
     for (let at = 0; at < listed.length; at += AT_ONCE) failed.push(...await file.open(listed.slice(at, at + AT_ONCE), told));
   }
+  // These records wait for a clinician's release, so the document lacks them.
   const waiting = file.kinds.reduce((sum, each) => sum + each.waiting, 0);
   file.recalls = await recallsOf(file, true);
   const { summary, records, appendices } = printedRecords(file);
@@ -89,6 +90,7 @@ async function recordsPart(here, overview, told) {
 /** @param {any} here */
 async function rulesPart(here) {
   const { me, names, patient, offers } = here;
+  // 'allowed' is the page Sharing. A delegate who may not decide about consents does not have it.
   if (!offers('allowed')) return html`<p>${words('document.rulesClosed')}</p>`;
   const account = await Account.load(here);
   const [rules, { delegates = [] }, { treatments }, { rule, studies }] = await Promise.all([

@@ -1,4 +1,8 @@
 // Records at other hospitals: ask for a code, type it, and extend earlier consents.
+//
+// A patient activates a chart at another hospital by typing the code that its desk posts or hands to her. The chart
+// then belongs to her account. Her consents cover it only by copies: `to_copy` are those that still need one, and
+// `uncopyable` those that cannot have one (js/account.js). own_charts.js explains the `status` of her other charts.
 import { copyConsents, ownCharts } from '../js/account.js';
 import { get, post } from '../js/node.js';
 import { words } from '../words/words.js';

@@ -1,4 +1,9 @@
 // The certificate of an erasure, in words: what each hospital has confirmed on the ledger.
+//
+// A holder is a hospital with a copy. Its `answer` is 'destroyed', or 'retained' if a law (`basis`) makes it keep the
+// copy `until` a day. Without an answer it is 'waiting', or 'gone' if it has left the network. `also_stored_as` are
+// older copies of the document, which need an erasure of their own. Only the record's custodian can list them, so other
+// nodes name it in `ask_custodian`.
 import { get, getAll, nowS } from '../js/node.js';
 import { day, hasWords, number, words } from '../words/words.js';
 import { mayErase } from './close_file.js';
@@ -64,6 +69,7 @@ async function ofRecord(here, request) {
  */
 async function ofFile({ me }, { patient, hospital }) {
   const records = (await getAll(me, '/v1/records', { patient }, 'records', 'before')).filter((each) => each.present_custodian === hospital);
+  // An erasure is 'complete' when every holder has answered. Those who are still holders then must keep their copy.
   /** @type {string[]} */
   const states = records.map(({ erasure, holders }) =>
     (!erasure ? 'open' : !holders.length ? 'destroyed' : erasure === 'complete' ? 'retained' : 'waiting'));

@@ -23,6 +23,7 @@ import { doing, h, icon, troubleWords } from './view.js';
 
 const PEOPLE_SHOWN = 4;
 const OTHERS_NAMED = 12;
+// Values of `came` (activity/visits.js) for people who saw a name or a list, but opened no record.
 const OPENED_NOTHING = ['shown', 'listed', 'office'];
 const READERS_SHOWN = 6;
 const RECORDS_ASKED = 50;
@@ -108,6 +109,7 @@ function lostPhone(here) {
     <p class="row"><a class="button main" href="#openers/lost">${words('home.lostPhoneYes')}</a><button @click=${no}>${words('home.lostPhoneNo')}</button></p></section>`;
 }
 
+// Unless the week `isWhole`, accesses may be missing, and the sentence must not say that nobody else has looked.
 /** @param {{ people: { came: string, newest: Line }[], isWhole: boolean }} week */
 function headline({ people, isWhole }) {
   // A hospital that keeps a copy is in the list but is no person.
@@ -155,6 +157,8 @@ const firstOf = (names, count) => [...names.slice(0, count), ...names.length > c
 const task = (id, href, text, isAlarm = false) => html`
   <li class=${isAlarm ? 'alarm' : ''} id=${id}><a href=${href}>${icon(isAlarm ? 'alert' : 'info')}<span>${text}</span></a></li>`;
 
+// `moved` are the people with a consent who have changed hospital. `shared_hospital`: all whom she chose to recover her
+// key are at one hospital now, and the ledger needs two.
 /** @param {any} person what the node says about the signed-in patient */
 const ownTasks = ({ recovery, moved_practitioners: moved = [] }) => [
   // Attack: those whom the patient chose take the key over, and the patient never opens the page that says so.
@@ -181,6 +185,7 @@ async function requestLines({ names }, account) {
  */
 async function familyTasks({ me, names }) {
   const family = await getAll(me, `/v1/people/${me.did}/represented`, {}, 'patients', 'after');
+  // An `activated` chart is her own, so its requests are among hers already.
   const waiting = family.filter(({ activated, requests, until }) => !activated && requests > 0 && Date.parse(until) > nowS() * 1000);
   await names.lookPatients(waiting.map(({ patient }) => patient));
   return waiting.map(({ patient, requests: count }, i) => task(`family-requests-${i}`, '#acting',

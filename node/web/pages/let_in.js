@@ -27,6 +27,7 @@ export async function show(here) {
 
 /**
  * The kinds with which the form begins: those of the `current` provisions, and those that somebody `wanted` to read.
+ * An empty list of kinds means all, both in a provision and in the result.
  * @param {{ categories: string[] }[]} current
  * @param {string[]} wanted
  */

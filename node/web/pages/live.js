@@ -40,6 +40,7 @@ export async function live(load, view, everyMs = 2000) {
   // The page that contains this part may still wait for something else, or may never be shown.
   let ticksUntilShown = 120;
   const timer = setInterval(() => {
+    // Once it has been shown, the first tick after it has left the page ends the timer.
     ticksUntilShown = place.isConnected ? 0 : ticksUntilShown - 1;
     if (ticksUntilShown < 0) clearInterval(timer);
     if (!place.isConnected || document.hidden) return;

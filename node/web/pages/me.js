@@ -81,6 +81,7 @@ function signOutRow({ me, leave }) {
     await leave();
     say(words('app.signedOut'));
   });
+  // This browser has unfinished work on her ways to sign in (openers.js). Signing out now could lock her out.
   const isUnfinished = Boolean(me.unsent || me.sheet || me.next);
   const face = rowFace({ title: words('me.signOut'), badge: iconBadge('gone', 'off'), ...isUnfinished && warning(words('me.unfinished')) });
   return h('div', {}, h('details', {},

@@ -1,4 +1,8 @@
 // A patient's implants. They are no records: this hospital keeps the list, so that a recall reaches her.
+//
+// The hospital `may_record` her name with an implant only if she consents. If it `is_excluded`, no consent helps. The
+// list is `withheld` from a frozen chart, and from a delegate from whom anything is hidden. `possibly`: the recall may
+// not concern her device.
 import { parseDid, utf8 } from '../js/bytes.js';
 import { grant } from '../js/ledger.js';
 import { get } from '../js/node.js';
@@ -44,6 +48,7 @@ function permission({ me, network, patient, names, scopes }, found, reload) {
   if (found.is_excluded || (scopes && !scopes.includes('consent'))) return refused;
   const allow = doing(async () => {
     const forOther = patient === me.did ? null : parseDid(patient);
+    // PATSFTY is HL7's code for the purpose of patient safety.
     await grant(me, network, { members: [found.hospital], actions: ['share'], purposes: ['PATSFTY'], categories: ['device'], patient: forOther });
     await reload();
   });

@@ -16,6 +16,7 @@ import { h } from './view.js';
 
 /**
  * Why a patient's own records are opened: by the patient, or by who acts for them. A permit covers one chart.
+ * PATRQT and FAMRQT are HL7's codes for a request by the patient, and by family. The null means no emergency.
  * @type {(here: any) => (batch: { chart?: string }[]) => Promise<unknown[]>}
  */
 export const ownPurpose = ({ me, patient }) => async (batch) => [...new Set(batch.map(({ chart }) => chart))]
@@ -53,6 +54,7 @@ class OwnRecords {
   constructor(here, first) {
     this.#at = here;
     this.#patient = here.patient;
+    // A `here` that outlasts a change of address, for the parts that are made only once.
     const lasting = Object.create(here, {
       go: { value: (/** @type {string[]} */ ...to) => this.#at.go(...to) },
       show: { value: () => this.#at.show() },

@@ -9,6 +9,7 @@ import { doing, save, showFile } from './view.js';
 
 /** @typedef {import('../js/markup.js').Block} Block */
 
+// So many characters of base64 are 6 bytes, which is enough for the signature of each type in js/file_type_table.js.
 const SIGNATURE_CHARACTERS = 8;
 
 /** @param {import('../js/markup.js').Cell} cell */

@@ -1,4 +1,11 @@
 // Extends an action to the health records that the patient has activated, and names those that it does not reach.
+//
+// She activates a chart by adding it to her account (js/account.js). A chart outside the account has a `status`:
+// * 'unclaimed': a hospital has made it without an account. She can ask for it.
+// * 'claimed': it belongs to another account of hers. 'linked': she has linked that account with this one.
+// * 'emptied': it is a duplicate whose records were moved to her chart.
+// A consent covers an activated chart by a copy. `to_copy` are the consents that still need one, and `uncopyable` those
+// that cannot have one.
 import { copyConsents, ownCharts } from '../js/account.js';
 import { LETTERS, typedId } from '../js/bytes.js';
 import { event } from '../js/ledger.js';

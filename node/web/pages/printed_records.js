@@ -14,6 +14,7 @@ import { printedRecord } from './whole_record.js';
 /** @typedef {import('./chart/contents.js').RecordFile} RecordFile */
 /** @typedef {{ record: string, category: string, part: string, labels: string[] }} PlacedRecord */
 
+// 'former' has the withdrawn and the replaced records, and 'messages' the HL7 v2 messages as they were sent.
 const APPENDICES = ['former', 'messages'];
 
 /**
@@ -24,6 +25,7 @@ const APPENDICES = ['former', 'messages'];
  */
 function placeOf(entries, verdicts) {
   const [first] = entries;
+  // `isOutdated`: a later message has corrected it. `unconverted`: some of its facts became no records.
   if (isMessage(first)) {
     const labels = [words(first.isOutdated ? 'document.correctedMessage' : 'document.message')];
     if (first.unconverted?.length) labels.push(words('document.unconverted'));

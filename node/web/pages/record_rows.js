@@ -58,6 +58,7 @@ function factsOf(entry, find, now) {
  */
 function rowOf(entry, find, now) {
   const { resource, type } = entry;
+  // An entry that was entered in error shows no values.
   const valid = isWithdrawn(entry) ? {} : resource;
   const { status, texts } = factsOf(entry, find, now);
   const { title, detail, moment, attachments } = readable(resource);
@@ -82,6 +83,7 @@ function rowOf(entry, find, now) {
 function withVerdicts(row, verdicts) {
   const part = words('chart.partOfReport');
   if (row.type === 'Observation' && verdictWords(verdicts).includes(part)) return { ...row, notes: [...row.notes, part] };
+  // With a remark, the status only says that it is "active" in the records of its hospital.
   if (!MEDICINES.includes(row.type) || !row.status.startsWith(statusWords('active'))) return row;
   const remarks = verdictWords(verdicts.filter(({ name }) => name.toLowerCase().startsWith(row.title.toLowerCase())))
     .filter((remark) => !remark.endsWith(row.status));

@@ -1,4 +1,7 @@
 // Activity: emergencies first, then a row for each person and day. Programs, bookkeeping and one's own readings are folded.
+//
+// `AccessHistory` (activity/history.js) loads the lines: `trail` has those that are proved from the ledger, and `looks`
+// those that the node lists. activity/visits.js groups them, and activity/cards.js draws them. `cases` are emergencies.
 import { Account } from '../js/account.js';
 import { foldOf } from '../js/looks.js';
 import { get, HISTORY_MISSING, nowS } from '../js/node.js';
@@ -22,6 +25,7 @@ import { doing, icon, say, troubleWords } from './view.js';
  */
 
 const NO_FILTER = { member: '', typed: '' };
+// The search is offered from so many people on.
 const FILTER_FROM = 4;
 
 /** @param {Line} line */
@@ -112,6 +116,7 @@ class ActivityPage {
   }
 
   #checkLogs = async () => {
+    // The check may change the lines or their names. Only then are the rows made again, which closes their folds.
     const said = () => this.#history.lines.map((line) => `${line.line} ${line.actor_name}`).sort().join();
     const before = said();
     await this.#history.looks.check();

@@ -10,6 +10,8 @@ import { actorsOf, isStanding, isToRead } from './names.js';
 /** @type {(name: string, codes: string[], labels?: string[], categories?: string[]) => Topic} */
 const topic = (name, codes, labels = codes, categories = []) => ({ name, codes, labels, categories });
 
+// The codes and labels are HL7's sensitivity labels. In an exclusion, a label is hidden in `tags` (js/labels.js).
+// Genetic results are a category of records instead.
 export const TOPICS = [
   topic('mental', ['MH', 'EMOTDIS'], ['MH', 'PSY', 'PSYTHPN', 'EMOTDIS']),
   topic('substances', ['SUD'], ['SUD', 'ETHUD', 'OPIOIDUD', 'ETH']),
@@ -37,6 +39,7 @@ export function topicsOf(labels) {
 
 /**
  * Whether an exclusion keeps everybody from reading all of a topic now.
+ * Of a `withheld` one, a delegate sees only a part, so nothing can be promised.
  * @param {any} exclusion
  * @param {Topic} topic
  */

@@ -1,5 +1,8 @@
 // The records behind a line: a letter as a letter, and all else as facts in words. The source is under a fold.
 // Only the original of a converted one is fetched, on demand.
+//
+// A `RecordFile` (record_list.js) has a patient's `listed` records, and `here.opened` the content of those that were
+// read. The node converts a document or a message, the original, into one record for each fact (`isDerived`).
 import { list, readable } from '../js/fhir.js';
 import { resourceShown } from '../js/fhir_xml.js';
 import { get } from '../js/node.js';

@@ -1,4 +1,8 @@
 // The rows of the page Activity: one for a person and day, and one for the team of a stay.
+//
+// A line is one access, and a visit has one person's lines of a day. visits.js explains both, and the values of `came`.
+// A line's `ground` is set if something other than a consent permitted it, such as 'treatment'. A line of a hospital's
+// own log has an id as `line`, and the number of its checkpoint as `seal`. Without that, it has no proof yet.
 import { isRefusedOpening } from '../../js/looks.js';
 import { hasWords, locale, number, time, words, wordsWith } from '../../words/words.js';
 import { deedOf, inWords } from '../looks.js';
@@ -19,6 +23,7 @@ import { cameOf, isEmergencyRead, studyOf } from './visits.js';
  * @typedef {import('./person.js').Person} Person
  */
 
+// 'turnedAway': the patient had blocked them. 'often': they were refused so often that not every attempt is listed.
 const REFUSALS = ['refused', 'turnedAway', 'noEmergency', 'often'];
 
 /**
@@ -87,6 +92,8 @@ function standingOf(here, visit) {
   const wasRefused = came === 'refused';
   const grounds = [...new Set(lines.map(({ ground }) => ground).filter(Boolean))];
   const mayObject = grounds.includes('treatment') || came === 'treats';
+  // `isLetIn`: a consent to them stands. `isHelper`: they act for the patient. `ended` is when their last consent
+  // ended, and is said only if nothing else explains the access.
   const isLetIn = allowing.some((consent) => isStanding(consent) && (!wasRefused || allowsSince(consent, lines)));
   const isExcluded = wasRefused && names.excluding(actor, consents).length > 0;
   const isHelper = delegates.some((/** @type {any} */ each) => each.delegate === actor);

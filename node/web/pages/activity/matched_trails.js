@@ -1,4 +1,7 @@
 // Proves the trails of a patient's unclaimed charts, which hospitals have matched or merged with hers.
+//
+// A trail is a chart's accesses on the ledger (js/trail.js). An unclaimed chart is one that a hospital has made without
+// an account. A delegate gets none of these proofs. `said` is the ledger's event from which a line was made.
 import { fetchMatchedTrail, isFromStart, linesOf } from '../../js/trail.js';
 import { isSeen } from '../names.js';
 
@@ -17,6 +20,7 @@ export async function matchedTrails(here, charts) {
   for (const chart of charts.filter((each) => each !== patient)) {
     /** @type {any} */
     const trail = await fetchMatchedTrail(me, await here.verify(), chart).catch((error) => {
+      // An error with a code is a refusal or a failed check. Any other is a fault of this page.
       if (!error.code) throw error;
       return null;
     });

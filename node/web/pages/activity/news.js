@@ -9,6 +9,7 @@ import { icon } from '../view.js';
 
 const RECALL_SHOWN_MS = 30 * 86_400_000;
 const WAIT_S = 1;
+// 'unjustified': a hospital tells the patient of an access that it has found unjustified.
 const GRAVE = ['recall', 'unjustified'];
 
 /** @type {(kind: string, text: string, isAlarm?: boolean) => unknown} */
@@ -28,6 +29,7 @@ async function lines({ me, names, patient }, status) {
   if (others.length) await names.lookPatients(others).catch(() => null);
   /** @param {Message} message */
   function sentence({ kind, author, hospital, person: whose }) {
+    // A message with an `author` is a request to a hospital, so what is new is its answer. Others are notices.
     const key = author ? 'home.news.answer' : `home.news.${kind}`;
     const text = words(hasWords(key) ? key : 'home.news.other', { hospital: names.hospital(hospital) });
     return whose === patient ? text : words('home.newsAbout', { who: names.patientName(whose) ?? names.represented(whose), text });

@@ -49,6 +49,8 @@ export const emergencyRows = async (here, emergencies, isUnfolded = false) =>
   rowList(await Promise.all(emergencies.map((emergency) => emergencyRow(here, emergency, isUnfolded))), { isAlarm: true });
 
 /**
+ * `second` is the clinician who has agreed to it. `reviewers` are the hospitals that may judge it, and `reviewer` is
+ * the one that has. `status` is then its verdict.
  * @param {any} here
  * @param {Line} emergency
  * @param {boolean} isUnfolded
@@ -87,6 +89,7 @@ export async function noticesOf(here, lines) {
   const { me, names } = here;
   const lifted = lines.filter(({ action, state, actor, patient }) => action === 'end-exclusion' && state === 'done' && patient === me.did && actor !== me.did);
   await names.look(lifted.map(({ actor }) => actor));
+  // A line with `repeats` has added a record that the patient had erased.
   /** @type {Line[][]} */
   const addedAgain = together(lines.filter(({ repeats }) => repeats), (/** @type {Line} */ { member }) => member);
   return [

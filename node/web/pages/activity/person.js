@@ -14,6 +14,7 @@ import { studyOf } from './visits.js';
  * @returns {Person}
  */
 export function personOf(names, line) {
+  // A line from a hospital's own log names an employee of that system, and has no DID to look up.
   if (line.origin === 'ehr') return staffMember(names, /** @type {any} */ (line));
   const study = line.action === 'export-for-study' && names.study(studyOf(line));
   return study ? { name: study.title ?? words('who.study'), about: words('activity.withoutName') } : names.person(line.actor, line.actor_role);

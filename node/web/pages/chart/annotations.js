@@ -1,4 +1,7 @@
 // What is known of a line beyond its records: that the patient disputes it, or that its product was recalled.
+//
+// `unanswered` are the hospitals that did not answer. `is_uncertain`: the patient's own pack or device may be
+// unaffected. `is_listed`: the recalled product is also among the implants. `level` is the class of a recall.
 import { detailsOf, fetchMessages } from '../../js/messages.js';
 import { get } from '../../js/node.js';
 import { hasWords, words } from '../../words/words.js';
@@ -75,5 +78,6 @@ export function annotate(line, listed, recalls) {
   const disputes = line.records.map((/** @type {string} */ record) => listed.get(record)?.dispute).filter(Boolean);
   const notes = unique([...disputes.map((/** @type {string} */ state) => words(`chart.dispute.${state}`)), ...recalls.filter((each) => mayConcern(each, line)).map(formatRecall)]);
   if (!notes.length) return line;
+  // The group 'usual' is the fold of the results in their usual range. `stressed` notes are shown as warnings.
   return { ...line, mark: line.mark || 'check', group: line.group === 'usual' ? '' : line.group, notes: [...notes, ...line.notes], stressed: [...notes, ...line.stressed] };
 }

@@ -68,6 +68,7 @@ const groupOf = (id, gaps, tags, more) => html`<section data-section=${id}><h2>$
   tags.length ? html`<ul>${tags}</ul>` : omitted}${more}</section>`;
 
 /**
+ * Name the hospitals that do not copy alerts or advance directives from their EHR.
  * Each chart of such a hospital has this note, so it is no warning.
  * @param {Contents} contents
  */
@@ -80,6 +81,7 @@ function uncopiedAlertsOf(contents) {
 
 /**
  * Draw a stay that goes on, allergies, alerts and the blood group. Alerts include forbidden medicines, pregnancy, allergies among the problems, and "do not resuscitate".
+ * The summary marks such lines of other sections as `isWarning`. `lacks` (contents.js) says what a section may miss.
  * @param {Contents} contents
  * @param {HTMLElement} place
  */

@@ -2,6 +2,7 @@
 import { words } from '../../words/words.js';
 import { doing, h } from '../view.js';
 
+// Coming back to the window, or choosing a view, checks at once. Other use checks at most once in `IN_USE_MS`.
 const RETURNS = ['focus', 'visibilitychange'];
 const USES = ['click', 'keydown', 'pointermove', 'wheel'];
 // A check makes the hospitals ask their EHRs.

@@ -1,4 +1,7 @@
 // The implants that hospitals have scanned for a patient. They are no records, so no line opens anything.
+//
+// The `status` of one is 'implanted', 'removed', or 'returned', which means that nobody has said whether it was
+// returned or removed. `is_uncertain`: the recall may not concern this device. `level` is the recall's class.
 import { stated, words } from '../../words/words.js';
 import { html, omitted } from '../template.js';
 import { reasonsOf } from './annotations.js';

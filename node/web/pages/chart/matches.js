@@ -33,6 +33,8 @@ export function matches(contents, query) {
   const { find, unread } = contents.search;
   const found = find(query).sort((a, b) => Number(b.isInTitle) - Number(a.isInTitle) || instant(b.row.moment) - instant(a.row.moment));
   const categories = contents.file.kinds.map(({ category }) => category);
+  // Three things were not searched: unopened `paperwork` (bills and questionnaires), other unopened records (`older`),
+  // and `unread` files, which have no text.
   const paperwork = contents.paperwork(...categories);
   const older = contents.unopened(...categories) - paperwork;
   const limits = [

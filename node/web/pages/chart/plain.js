@@ -10,6 +10,7 @@ export const plainSectionTitle = (id) => words(hasWords(`plain.section.${id}`) ?
 
 /**
  * A medicine that a newer list lacks is a question for the patient to ask, and never advice to stop.
+ * `isUnlisted`: it counts as current, although such a list lacks it. The group 'omitted': its own sender's list does.
  * @param {import('./contents.js').Line} line
  */
 function asQuestion(line) {
@@ -20,6 +21,7 @@ function asQuestion(line) {
 
 /**
  * A section for a patient, to whom the answers of a questionnaire are no test results.
+ * The summary has those among the results, in the group 'history'.
  * @param {Contents} contents
  * @param {string} id
  * @returns {import('./contents.js').Section}

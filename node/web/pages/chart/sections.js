@@ -1,4 +1,11 @@
 // A section of the chart: what it lacks, its lines, and what it has folded.
+//
+// `contents.lacks` (contents.js) says what a section may miss:
+// * `reasons`: sentences about gaps and failed reads. `needsNotice`: the notice above the chart is not enough for them.
+// * `older` counts the records that are not opened yet, and `unread` the open ones that the summary cannot read.
+// * `delayed` counts those that a clinician has yet to release to the patient.
+// * `isShared`: the reader's consents cover its main category.
+// A line's `group` is the heading below which it stands. Each is worded as `chart.group.NAME` in words/chart_en.js.
 import { words } from '../../words/words.js';
 import { html, omitted } from '../template.js';
 import { doing } from '../view.js';

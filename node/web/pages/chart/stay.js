@@ -6,6 +6,7 @@ import { notesOf, recordOpener, textOpener, titleOf } from './lines.js';
 /** @typedef {import('./contents.js').Contents} Contents */
 /** @typedef {import('../summary/last_stay.js').Change} Change */
 
+// The kinds of changes to medicines, in the order in which they are shown. summary/last_stay.js explains them.
 const KINDS = ['new', 'possiblyNew', 'changed', 'rewritten', 'held', 'stopped', 'unlisted'];
 // A longer text would push the medicines off the first screen. It is folded as a whole, because its beginning may mislead.
 const COURSE_LETTERS_MAX = 400;

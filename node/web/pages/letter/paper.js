@@ -22,6 +22,7 @@ const LEVELS = ['h3', 'h4', 'h5', 'h6'];
 /** @type {(text: string, level: number) => HTMLElement} */
 const drawHeading = (text, level) => h(LEVELS[Math.min(level, LEVELS.length) - 1], {}, text);
 
+// Whether a table only has labels and their values.
 /** @type {(rows: import('../../js/markup.js').Cell[][]) => boolean} Under headings such as "Left" and "Right", a cell must stay in its column. */
 const isPairs = (rows) => rows.every((row) => row.length === 2 && !row[1].isHeading && row.every((cell) => cell.columns * cell.rows === 1));
 

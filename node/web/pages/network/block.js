@@ -88,6 +88,7 @@ export function show(here) {
   const named = location.hash.split('/')[2] ?? '';
   return checkedPage(height === null ? words('page.block') : words('block.title', { height: number(height) }), async () => {
     if (height === null) return notFound('block.none');
+    // This is 0 for the founding, which has no block to check, and null for a block that this person cannot get.
     const content = height && await (isOperator(here.me) ? asOperator(here, height) : fromReceipts(here, height, named));
     const missing = isOperator(here.me) ? 'block.none' : 'block.notYours';
     return html`${content === null ? notFound(missing) : content ? view(here, content) : genesis(here)}

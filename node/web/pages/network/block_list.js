@@ -39,6 +39,7 @@ export function sentencesOf(calls, names) {
 
 /**
  * What a list of a block's calls leaves out.
+ * The node sends only a block's first calls. `hidden` counts those of them that do not concern this member.
  * @param {Block} block
  */
 export function leftOut({ tx_count: all, calls, hidden }) {

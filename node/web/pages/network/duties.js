@@ -18,6 +18,7 @@ const COLUMNS = ['member', 'role', 'state'];
 
 /**
  * Link the pages of the manual that some advice names. `caretrace web` serves them as text, in which a browser finds the heading.
+ * It finds "docs/http.md", with or without ", Some heading" after it. `split` puts these at the odd places.
  * @param {string} advice
  */
 export const withLinks = (advice) => advice.split(/((?<![\w/])docs\/[\w/-]+\.md(?:, [A-Z][\w' ]*)?)/).map((piece, place) => {
@@ -49,6 +50,8 @@ function table({ status, members }, names) {
     /** @type {Partial<import('./members.js').Peer> | undefined} */
     const peer = name === status.member ? { connected: true, release: status.release } : status.peers.find((each) => each.name === name);
     const state = [words(peer?.connected ? 'network.connected' : 'network.away'), peer?.latency_ms && `${Math.round(peer.latency_ms)} ms`, peer?.why];
+    // `treats` is null until the members have voted on it. 'second': after an unjustified emergency, the member's next
+    // one needs a second hospital.
     const treating = treats === null ? 'undecided' : (!treats && 'no') || (unjustified ? 'second' : 'yes');
     return html`<tr>
       <th scope="row">${names.hospital(name)}${peer?.release ? html`<p class="soft">${words('network.release', { release: peer.release })}</p>` : omitted}</th>
@@ -65,6 +68,7 @@ function table({ status, members }, names) {
  * @param {HospitalNames} names
  */
 function changeWords({ kind, role, holds, regulates, treats, permits, at_once: stolen, ...facts }, names) {
+  // One of these is false in a proposal that takes that right away.
   const ends = [holds, regulates, treats, permits].includes(false);
   const places = { ...facts, name: names.hospital(facts.name ?? ''), successor: names.hospital(facts.successor ?? ''), time: facts.at && time(facts.at) };
   return words(`change.${[kind, role, stolen && 'stolen', ends && 'end'].filter(Boolean).join('.')}`, places);

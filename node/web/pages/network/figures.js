@@ -1,4 +1,7 @@
 // What the network's page computes from blocks and samples. No page is needed for this.
+//
+// A sample is one interval of `GET /v1/last-hour`. `calls` counts the network's transactions, `commit_ms` is the time
+// of this node's slowest request, and `lag` the number of blocks that the slowest validator is behind.
 
 /** @typedef {{ transaction?: string, method: string, member: string, done: number, refused: number }} Call */
 /** @typedef {{ time_ms: number, calls: number, commit_ms: number | null, lag: number | null }} Sample */
@@ -17,6 +20,7 @@ export function deedsOf(calls) {
   const deeds = new Map();
   for (const isRefused of [true, false]) {
     for (const call of calls) {
+      // A later version of a call has its number after a slash: "study.withdraw/2".
       const [method, count] = [call.method.split('/')[0], isRefused ? call.refused : call.done];
       const key = `${method} ${call.member} ${isRefused}`;
       if (count) deeds.set(key, { method, member: call.member, isRefused, count: count + (deeds.get(key)?.count ?? 0) });

@@ -1,4 +1,7 @@
 // What a node's status says about the members, and where the map draws them. No page is needed for this.
+//
+// `validators` are the members that may vote, and `voters` those that do now. All others are observers. The `primary`
+// proposes the blocks. `quorum` says how many votes the node has, and how many a block needs.
 
 /**
  * @typedef {object} Peer

@@ -38,6 +38,7 @@ import { icon } from '../view.js';
 
 const TRANSACTION_ID = /^[0-9a-f]{64}$/;
 
+// The kind 'staff' is a privacy officer or a clerk if they came by the hospital's login, and otherwise the operator.
 /** @param {Here['me']} me */
 export const isOperator = (me) => me.kind === 'staff' && !me.isByLogin;
 

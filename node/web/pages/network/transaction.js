@@ -1,4 +1,7 @@
 // One transaction: #transaction/ID. All its facts come from its checked receipt. Only the names come from the node.
+//
+// js/trail.js turns a receipt's events into lines, and keeps each line's event as `said`. A `code` is 'ok' or a
+// refusal. The `payer` is the hospital through which the transaction was sent.
 import { LETTERS, typedId } from '../../js/bytes.js';
 import { groundOf, linesOf } from '../../js/trail.js';
 import { hasWords, time, words } from '../../words/words.js';
@@ -55,6 +58,7 @@ function groundsIn(lines) {
     ...permitted.map((/** @type {unknown[]} */ [, , ofPermit]) => ofPermit),
     ...grounds.map((/** @type {unknown[]} */ [ofDisclosure]) => ofDisclosure),
   ]).filter(Boolean);
+  // A ground such as a treatment has a special id in the place of a consent's.
   const texts = ids.map((id) => (groundOf(id) ? words(`ground.${groundOf(id)}`) : words('transaction.consent', { id: typedId(LETTERS.consent, id) })));
   return [...new Set(texts)].join(', ');
 }

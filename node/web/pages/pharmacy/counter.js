@@ -1,4 +1,7 @@
 // The pharmacy counter: scan a pack, see what it is and whether it may be given out, and give it out.
+//
+// This file connects the scanner, the node and the page. till.js has the packs and their states. js/wedge.js reads a
+// scanner that types like a keyboard, and says whether it is `sure` of the characters.
 import { parseDid } from '../../js/bytes.js';
 import { get, post } from '../../js/node.js';
 import { listen } from '../../js/wedge.js';
@@ -31,6 +34,7 @@ function keptCodes({ me }) {
 
 /**
  * An unverified pack is dispensed like any other. It gets no colour: it may be the usual pack, but is not known to be good.
+ * A pack is unverified if its manufacturer is no member, so that the ledger does not know it.
  * @param {import('./till.js').Verdict} found
  */
 const withUnverified = (found) => (found.may_give_unverified ? { ...found, may_give: true, colour: '' } : found);

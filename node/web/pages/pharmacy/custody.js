@@ -25,6 +25,8 @@ const chain = ({ names }, steps) => html`
   </ol>`;
 
 /**
+ * Packs without serial numbers may have come by several `ways`. Only the member that has a pack knows any. An
+ * `unconfirmed` serial number was noted for an implant, perhaps without a scan, so no last step is claimed for it.
  * @param {Here} here
  * @param {Verdict} found
  * @param {Custody} custody

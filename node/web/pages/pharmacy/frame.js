@@ -49,6 +49,7 @@ export const trying = (act) => doing((/** @type {any} */ control) => act(control
  */
 export async function feedOf(here, path, view, prepare = async () => null) {
   const [place, list] = [document.createElement('div'), document.createElement('div')];
+  // `drawn` is the JSON of the answer on the page. `changes` counts the posts, so that an older answer is not drawn.
   let [drawn, changes] = ['', 0];
   /** @param {Data} data */
   async function draw(data) {

@@ -1,4 +1,9 @@
 // A patient's implants at this hospital, with the buttons that correct them.
+//
+// 'wrong-patient' and 'not-used' say that she never had the device. 'returned' means returned or removed: nobody has
+// said which. `moved_here` is when an entry was moved from another patient. `possibly`: the recall may not concern this
+// device. `is_out_of_stock`: it was not used, but it is too late to count it as stock again. A list `is_named` if the
+// hospital may record this patient's name with her implants.
 import { stated, time, words } from '../../words/words.js';
 import { html, omitted } from '../template.js';
 import { productName } from './goods.js';

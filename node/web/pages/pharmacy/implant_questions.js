@@ -64,6 +64,7 @@ function confirmation({ here, patient, entry, onChanged }, change, label, look =
 const whose = ({ here, patient }) => html`<p>${patient ? here.names.patient(patient) : words('implant.noName')}</p>`;
 
 /**
+ * Ask before an entry moves to the `right` patient, which is null if nobody knows who got the device.
  * @param {Subject} subject
  * @param {string | null} right
  * @param {boolean} isNamed whether the entry will name the right patient

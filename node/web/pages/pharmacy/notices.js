@@ -1,4 +1,8 @@
 // What the counter must attend to: recalls with open tasks, a missing connection, and packs that the ledger lacks.
+//
+// A pack that was dispensed while the node was cut off is `unreported` until the ledger has it. It has a `refusal` if
+// the ledger has then refused it. `incomplete`: stored data cannot be read, so recalls or patients may be missing.
+// recalls.js explains the two forms of a recall.
 import { hasWords, time, words } from '../../words/words.js';
 import { html, omitted } from '../template.js';
 import { productName, someOf } from './goods.js';

@@ -1,4 +1,7 @@
 // The packs that were scanned at the counter, and who gets them.
+//
+// till.js explains a row and its states. `found` is the node's verdict on the pack. `partsFor` are the patients who
+// have got a part of it. A row's `recipient` is undefined until it is given out, and null if no patient was chosen.
 import { words } from '../../words/words.js';
 import { html, omitted } from '../template.js';
 import { productName } from './goods.js';
@@ -21,6 +24,7 @@ function statusOf(here, row) {
   if (row.isUnsure) return words('counter.unsure');
   const inStock = found.parts || row.partsFor?.length ? 'counter.opened' : 'counter.inStock';
   if (found.may_give || found.may_give_unchecked) return words(isWaiting(row) ? 'counter.waiting' : inStock);
+  // A pack that was dispensed may have another answer by now, such as a recall. The row then says both.
   const isAlsoGiven = (found.given || found.is_implant) && !['given-here', 'dispensed'].includes(found.answer);
   return [found, ...(isAlsoGiven ? [{ ...found, answer: 'given-here' }] : [])].map((each) => sentenceOf(here, each)).join(' ');
 }

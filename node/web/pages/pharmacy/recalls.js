@@ -1,4 +1,9 @@
 // The list of work for each recall: clear the shelf, and tell the patients and wards that got the packs.
+//
+// A `Recall` is about one lot. An `EnteredRecall` is a published one that staff have typed in (recall_form.js). Only
+// that has `lots`. Its `byLot` are the recalls whose `entered_as` names it. Level 1 is the most serious class.
+// A task's `kind` is 'shelf', 'patient', 'unnamed' (packs whose patient cannot be named), or else that of a ward. The
+// patients in `possibly` may be unaffected, and those in `returned` have brought their packs back.
 import { post } from '../../js/node.js';
 import { time, words } from '../../words/words.js';
 import { contactLinks } from '../contacts.js';

@@ -45,6 +45,8 @@ function scanField({ me }, cards) {
   const field = h('input', { id: 'arrived', autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' });
   /** @param {string} text */
   async function tick(text) {
+    // An SSCC is the 18-digit number of a container. A scanner may put its code for the barcode's type, such as "]C1",
+    // and GS1's "(00)" or "00" before it.
     const sscc = /^(?:\]\w\d)?(?:\(00\)|00)?(\d{18})$/.exec(text.replace(/\s/g, ''))?.[1];
     /** @type {import('./shipment.js').Scan} */
     const scan = sscc ? { sscc } : await get(me, '/v1/products/barcode', { text });

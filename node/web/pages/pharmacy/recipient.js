@@ -32,6 +32,8 @@ export function recipientSearch({ me }, till, onChosen) {
       /** @type {{ patients: Match[] }} */
       const { patients } = await post(me, '/v1/patient-names/find', { [isMrn ? 'number' : 'name']: text, birth_date: born });
       say(patients.length ? '' : words('search.nobody'), true);
+      // A match without a `patient` has no chart, and one that is not `exact` is only similar. Neither is chosen
+      // unseen.
       if (patients.length === 1 && patients[0].patient && patients[0].exact) choose(patients[0]);
       else update({ found: patients });
     });

@@ -1,4 +1,7 @@
 // One shipment on the page for receiving: its goods, and a form for the part of them that has arrived.
+//
+// A line is the packs of one lot. Its `serials` are null if they have none, and empty if they are too many to list.
+// `sscc` is the number on a container's label.
 import { listed, stated, words } from '../../words/words.js';
 import { html, omitted, stateful } from '../template.js';
 import { say, sure } from '../view.js';
@@ -92,6 +95,7 @@ export function shipmentCard({ names }, { shipment, sender, time, until, documen
     trying(() => answer('receive', { shipment, accept: false }, 'receiving.refused')));
   const missing = sure(`missing-${shipment}`, words('receiving.missing'), words('receiving.missingSure'),
     trying(() => answer('missing', { shipment }, 'receiving.reported')));
+  // Reporting a shipment as missing quarantines all its packs.
   const isReported = [...lines, ...containers.flatMap((each) => each.lines)].every((line) => line.quarantined_packs === line.packs);
   return stateful({ isPart: false }, ({ isPart }, update) => html`
     <section class="card shipment">
@@ -131,6 +135,7 @@ export function tickScanned(card, { lines, containers }, { sscc, gtin, lot, seri
     if (containers.some((each) => each.lines.some(fits))) return 'receiving.scanContainer';
     return lines.some((line) => fits(line) && line.serials?.length === 0) ? 'receiving.tooMany' : null;
   }
+  // Open the form for a part of the shipment, unless it is open.
   if (!card.querySelector('.some')) /** @type {HTMLElement} */ (card.querySelector('.choose')).click();
   const fields = [...card.querySelectorAll('input')].filter(({ name }) => name === (sscc ? 'container' : `line-${place}`));
   const box = fields.find(({ value }) => value === (sscc ?? serial));

@@ -10,6 +10,10 @@ import { isWaiting } from './till.js';
  */
 
 /**
+ * The node's `answer` is worded as `counter.ANSWER` in words/pharmacy_en.js, unless one of these says more: a `fault`
+ * of the scanner's settings; `may_give_unchecked`, as the node is cut off and may have missed a recall; `unconfirmed`,
+ * as the serial number was noted for an implant, perhaps without a scan. 'given-here' is a pack that this hospital has
+ * dispensed, and `reported` says whether the ledger knows that.
  * @param {Here} here
  * @param {Verdict} found
  */

@@ -1,4 +1,7 @@
 // Says under Records what is hidden: a word in its row, and a card with *Unhide* when it is opened.
+//
+// A record is hidden by a thing, which is a letter or an entry that she hid (hidden_things.js), or by an exclusion of a
+// topic or a kind. `isFromStaff`: one of these binds everybody, and not only named people. Only then is it "hidden".
 import { Account } from '../../js/account.js';
 import { listed, words } from '../../words/words.js';
 import { actorsOf, namedKinds } from '../names.js';

@@ -43,6 +43,7 @@ async function withName(here, thing) {
   if (!entries.length) return { ...thing, hasTitle: false, title: words('hidden.records'), about: '' };
   if (isOpen) return { ...thing, hasTitle: true, ...describeRecord(here, entries[0]) };
   const [{ category, custodian, time }] = entries;
+  // A letter is hidden by its facts (hidden_things.js), so records of several categories mean a letter too.
   const isLetter = subject?.isLetter || OF_LETTERS.includes(category) || unique(entries.map((each) => each.category)).length > 1;
   return {
     ...thing,

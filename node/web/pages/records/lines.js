@@ -1,4 +1,8 @@
 // A line of the summary as a row. Its warnings are in the row, and a tap opens the rest.
+//
+// A line's `mark` is 'danger', 'abnormal', 'check' or empty, and its `flag` is a word such as "high". Of its `notes`,
+// the `stressed` ones are warnings, and the `folded` ones are left out of the row. A `passage` is a sender's own text.
+// rows.js explains a `Row`.
 import { nowS } from '../../js/node.js';
 import { dayAndMonth, stated, words } from '../../words/words.js';
 import { layName, openLine, ownNotes } from '../chart/lines.js';

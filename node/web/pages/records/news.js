@@ -45,6 +45,7 @@ export async function fetchNewest(me, charts) {
  */
 function newsIn(contents, newest) {
   const weekAgoMs = Date.parse(contents.now) - WEEK_MS;
+  // If the list of the newest records is missing or too short, a record that it lacks is new by its own date.
   const knowsWeek = newest && newest.sinceMs < weekAgoMs;
   /** @param {Line} line */
   const isNew = (line) => ownRecords(line).some((record) => {

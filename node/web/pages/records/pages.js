@@ -39,6 +39,8 @@ import { sectionPage } from './section.js';
  */
 export function pageOf(contents, view, { lists }) {
   const { address, years, update } = view;
+  // `PLAIN_ORDER` has the ids of the sections, such as 'allergies'. The overview's address is 'summary', which is left
+  // to `default`. The empty address is the list of all records.
   if (PLAIN_ORDER.includes(address)) return sectionPage(contents, view);
   if (address.startsWith(RESULT)) return resultPage(contents, address);
   switch (address) {

@@ -1,4 +1,8 @@
 // One result: its value, flag, trend and range, and the other values of its test. It gives no advice.
+//
+// The line comes from `resultLine` in summary/results.js. Its `series` has this value and the earlier ones, and
+// `history()` all values of the test. `ownRecords` are its records without those values. `isProse`: the value is a long
+// text. An `antibiogram` has the antibiotics that were tested on an organism (summary/cultures.js).
 import { words } from '../../words/words.js';
 import { dateOf } from '../chart/lines.js';
 import { plainSectionTitle } from '../chart/plain.js';

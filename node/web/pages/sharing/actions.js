@@ -1,4 +1,11 @@
 // How a patient changes who may read: share, stop, and the exclusion behind Block and Hide.
+//
+// A consent permits, and an exclusion denies. A consent covers one chart, so it has `copies`: the ids of equal
+// consents in the charts that the patient has added to her account (js/account.js). They must end with it.
+// `here` is the page's context (app.js). `me` signs. `patient` owns the chart, and is not `me` if a delegate acts.
+//
+// Stop has two steps, because the list on the page may be old (js/restrictions.js). `stopShown` ends the consents that
+// she has seen. When the node is confirmed to be up to date, `stopListed` ends those that the page did not know.
 import { Account, isSameProvision, toSign } from '../../js/account.js';
 import { LETTERS, parseDid, rawId } from '../../js/bytes.js';
 import { commit, finish, grant, provision as provisionOf, revoke } from '../../js/ledger.js';
@@ -23,6 +30,7 @@ const revokeAll = ({ me, network }, ids) => Promise.all([...new Set(ids)].map((i
 
 /**
  * Deny some readers or some records, except in an emergency.
+ * `emergency: true` would deny them in an emergency too. `dated` is for a decision that was made earlier, elsewhere.
  * @param {any} here
  * @param {object} denied the fields of the provision
  */
@@ -37,9 +45,11 @@ export const exclude = ({ me, network, patient }, denied) => commit(me, network,
  * @param {string} recipient
  */
 export function stopSharing(here, shown, recipient) {
+  // This also ends a consent that names others too: the page has told her who else loses access (consents.js).
   async function stopShown() {
     await revokeAll(here, shown.consentsTo(recipient).flatMap(withCopies));
-    // A grant can be revoked only once it has committed. One that fails either gives no access, or stays pending in the list.
+    // A grant can be revoked only once it has committed. So wait for those in the outbox, and `stopListed` ends them.
+    // One that fails either gives no access, or stays pending in the list. One that `isGivenUp` is no longer sent.
     const pending = pendingGrants(here.me, shown.account.charts).filter(({ recipients, isGivenUp }) => !isGivenUp && recipients.includes(recipient));
     await Promise.allSettled(pending.map((entry) => finish(here.me, here.network, entry)));
   }
@@ -48,12 +58,13 @@ export function stopSharing(here, shown, recipient) {
 
 /**
  * End the consents that the outbox or another device has added since the page was drawn. Return whether some stay.
+ * pages/unfinished.js may call this days later. A consent from after `untilMs` is a new decision of hers, and stays.
  * @type {import('../../js/restrictions.js').SendRest}
  */
 export async function stopListed(here, { recipient }, untilMs) {
   const rules = await (await Account.load(here)).allRules();
   const consents = rules.filter((rule) => rule.kind === 'consent' && isStanding(rule) && recipientsOf(rule.provision).includes(recipient));
-  // One that names others too needs its own preview.
+  // One that names others too stays, because she has not been told that they would lose access.
   const ending = consents.filter(({ provision, time }) => recipientsOf(provision).length === 1 && Date.parse(time) <= untilMs);
   await revokeAll(here, ending.flatMap(withCopies));
   return ending.length < consents.length;
@@ -71,7 +82,7 @@ export async function share(here, { provision, charts }, replaced) {
   /** @type {any} */
   const stated = { ...toSign(provision), patient: patient === me.did ? null : parseDid(patient) };
   const warning = await extendNewConsent(here, await grant(me, network, stated), charts);
-  // The copies of an equal consent are those of the new one now.
+  // A copy is recognised by its provision. So those of an equal consent now belong to the new one, and must stay.
   await revokeAll(here, replaced.flatMap((old) => (isSameProvision(old.provision, provision) ? [old.consent] : withCopies(old))));
   return warning;
 }

@@ -58,7 +58,7 @@ export function kindsQuestion(initial, labelOfAll = 'letIn.all') {
 }
 
 /**
- * `chosen` returns the last second, which is null for no end; or null itself while no future date is given.
+ * `chosen` returns `endS`, the last second, which is null for no end. It returns null while no future date is given.
  * @param {{ end: string | null }} [earlier] the period of the consent that she changes
  */
 export function endQuestion(earlier) {

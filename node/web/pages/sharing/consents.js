@@ -38,6 +38,8 @@ async function loadLastReads({ me, patient }, list) {
     /** @type {{ groups: any[], complete: boolean, withheld: boolean, history_from: number }} */
     const found = await get(me, '/v1/looks/summary', { ...query, from });
     const reads = found.groups.map(({ newest }) => newest).filter((entry) => lookOf(entry) === 'read');
+    // "Never read" may be said only if nothing is missing or withheld, and the node has the ledger from its first
+    // block.
     return { reads, isComplete: found.complete && !found.withheld && !found.history_from };
   } catch {
     return { reads: [], isComplete: false }; // The page says so.
@@ -59,6 +61,7 @@ export function consentsPart(here, list, recipient, mayStayByRule) {
     [words('about.lastRead'), consent === widest.at(-1) && lastReadLine(here, list, recipient)],
   ], { 'data-consent': consent.consent }));
   const dormancy = dormantWords(here, list, recipient);
+  // access_list.js defines a party's standing, and when a consent is dormant.
   const isIdle = standing === 'blocked' || Boolean(dormancy);
   const change = !isIdle && consents.some((consent) => isChangeable(consent, here.patient))
     && h('a', { class: 'button change', href: `#let-in/${encodeURIComponent(CHANGE + recipient)}` }, words('recipient.change'));
@@ -183,6 +186,7 @@ function stopping(here, list, recipient, { isIdle, mayStayByRule }) {
       return;
     }
     await here.show();
+    // Say that access has ended only if no chart, emergency or unsent grant can have been overlooked.
     const isCertain = after.isComplete && after.seesEmergencies && !after.hasPendingGrant(recipient);
     if (after.mayRead(recipient)) say(words('stop.notAll', { who: nameOf(here, recipient) }));
     else say(words(isCertain ? 'allowed.takenBack' : 'stop.ended'));

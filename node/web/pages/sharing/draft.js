@@ -44,7 +44,9 @@ export function draftOf(list, { recipient, categories, endS, without }) {
   const { charts } = list.account;
   /** @type {Rule} */
   const consent = { consent: '', kind: 'consent', status: 'active', provision: fromSigned(provision(stated)), charts, copies: [] };
+  // The exceptions of the replaced consents are kept, so that a change opens nothing that she had left out.
   consent.provision.provisions = exceptionsOf([...replaced, consent]);
+  // A consent reaches the account's other charts by copies. One that names a care team or records cannot be copied.
   if (!isCopyable(consent.provision)) consent.charts = charts.slice(0, 1);
   return { recipient, consent, replaced };
 }
@@ -84,6 +86,7 @@ export function previewOf(here, list, draft, otherCharts) {
  */
 function cautionsOf(here, list, { recipient, consent, replaced }) {
   const { me, names, patient } = here;
+  // `lost` are the charts that only a replaced consent covers. The recipient could no longer read them.
   const staying = list.consentsTo(recipient).filter((other) => !replaced.includes(other) && isToRead(other.provision));
   const covered = [consent, ...staying].flatMap(({ charts }) => charts);
   const lost = [...new Set(replaced.flatMap(({ charts }) => charts))].filter((chart) => !covered.includes(chart));

@@ -1,4 +1,7 @@
 // An opened block or hidden kind of records, and how to make and end a block.
+//
+// Both are exclusions. A block names people or hospitals, and is ended by 'unblock'. One that names topics, kinds or
+// records (`hiddenBy`) is ended by 'unhide'. With `emergency`, an exclusion holds in an emergency too.
 import { LETTERS, parseDid, rawId } from '../../js/bytes.js';
 import { endExclusion } from '../../js/ledger.js';
 import { listed, words } from '../../words/words.js';
@@ -17,6 +20,7 @@ import { originOf, ruleLines, untilOf } from './sentences.js';
  * @typedef {import('./access_list.js').AccessList} AccessList
  */
 
+// HRESCH is HL7's code for the purpose of research.
 /** @type {(here: any, exclusion: Rule) => string} */
 export const exclusionTitle = (here, exclusion) => hiddenBy(exclusion).join(', ') || listed(named(here, exclusion.provision))
   || words(String(exclusion.provision.purposes) === 'HRESCH' ? 'page.research' : 'hidden.allStaff');

@@ -1,4 +1,7 @@
 // The opened row of a hidden letter or entry.
+//
+// A thing is what she hid in one act (records/hidden_things.js). Its `subject` is that letter or entry, and is known
+// only if some of its records are open. `others` are the things that would still hide it after she unhides this one.
 import { get } from '../../js/node.js';
 import { loadWordsOf, words } from '../../words/words.js';
 import { openedBy } from '../records/hidden_names.js';

@@ -1,4 +1,9 @@
 // Who can read without being listed under Sharing, and the exceptions of consents that bind a stay.
+//
+// If the network has voted for it (`isTreatmentGround`), a hospital reads without a consent while it treats the
+// patient. A standing exception is what one of her consents left out. It binds such a treatment too, even after that
+// consent has ended. `lifted_by` has its provision as hexadecimal bytes. It is null while the consent lasts, and the
+// exception cannot be lifted then. The ledger takes an equal exclusion that has ended as her word to lift it.
 import { LETTERS, rawId, unhex } from '../../js/bytes.js';
 import { byName } from '../../js/calls.js';
 import { endExclusion } from '../../js/ledger.js';

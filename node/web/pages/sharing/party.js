@@ -1,4 +1,6 @@
 // An opened row of Sharing: all that lets one party read, each with the way to end it; or that nothing does.
+//
+// A party is a person, care team, hospital or study. access_list.js defines its standing and the grounds of access.
 import { day, time, words } from '../../words/words.js';
 import { naming } from '../naming.js';
 import { otherChartLines } from '../own_charts.js';
@@ -38,6 +40,7 @@ export async function partyPage(here, list, party) {
  */
 async function unreachedCharts(here, list) {
   if (here.patient !== here.me.did) return [words('stop.oneChart')];
+  // The statuses of a chart are explained in own_charts.js.
   return list.isComplete ? otherChartLines(here, ['emptied', 'unclaimed']) : [];
 }
 
@@ -123,8 +126,10 @@ function treatmentPart(here, list, member) {
 async function noAccess(here, list, party, hasOtherCharts) {
   const places = { who: nameOf(here, party) };
   if (list.hasPendingGrant(party)) return [h('h1', {}, words('stop.pending', places)), lead(words('stop.pendingHint'))];
+  // 'stop.overHere' speaks only of this account's charts, because she has others, or they could not be listed.
   const over = list.isComplete && !hasOtherCharts ? 'stop.over' : 'stop.overHere';
   const exceptions = list.isTreatmentGround ? 'stop.noneButStays' : 'stop.none';
+  // Somebody without a role at a hospital cannot open an emergency, so the sentences about those are left out.
   const isRelative = kindOf(party) === 'person' && !here.names.enrolmentOf(party).role;
   if (isRelative) return h('h1', {}, words(over, places));
   return [

@@ -45,6 +45,7 @@ export function recipientsOf(provision, inherited = [EVERYBODY]) {
   // A role is written as "hospital/role".
   const named = actorsOf(provision).map((actor) => actor.split('/')[0]);
   let recipients = named.length ? named : inherited;
+  // A denial permits only by its inner provisions. One of those that names nobody is about the people named above it.
   if (provision.effect === 'deny') {
     recipients = provision.provisions.flatMap((/** @type {any} */ inner) => recipientsOf(inner, recipients));
   }
@@ -59,12 +60,16 @@ const endMs = ({ provision: { period } }) => (period.end ? Date.parse(period.end
 
 /**
  * Whether something beside its provision limits a consent.
+ * `uses` and `records_max` limit the reads. Of a `withheld` consent, a delegate sees only a part. A 'pending' one has
+ * not begun.
  * @param {Rule} consent
  */
 const hasOuterLimits = (consent) => Boolean(consent.uses || consent.records_max || consent.withheld || consent.status === 'pending');
 
 /**
  * Whether one consent permits all that another does. In doubt, it does not.
+ * `paused_for` are people who have changed hospital, and cannot use it now. `delegate_excluded`: the exclusions of the
+ * delegate who granted it limit it.
  * @param {Rule} wide
  * @param {Rule} narrow
  */
@@ -72,6 +77,7 @@ function covers(wide, narrow) {
   if (hasOuterLimits(wide) || wide.paused_for?.length || wide.delegate_excluded || wide.provision.effect === 'deny') return false;
   const { categories, period, provisions: exceptions } = narrow.provision;
   const hasAllKinds = !wide.provision.categories.length || (categories.length > 0 && isSubset(categories, wide.provision.categories));
+  // Give the wide one the other's kinds and period, and its exceptions if it has none. Then the two must be equal.
   const narrowed = { ...wide.provision, categories, period };
   if (!narrowed.provisions.length) narrowed.provisions = exceptions;
   return hasAllKinds && endMs(wide) >= endMs(narrow) && isSubset(narrow.charts, wide.charts) && isSameProvision(narrowed, narrow.provision);
@@ -99,6 +105,7 @@ export function withoutCovered(consents) {
 export function isChangeable(consent, chart) {
   const { effect, purposes, actions, tags, records, days, provisions: exceptions } = consent.provision;
   const isForTreatment = effect === 'permit' && String(purposes) === 'TREAT' && String(actions) === 'read';
+  // `tags` stand for sensitive topics, and `days` limit the dates of the records.
   const picksRecords = tags.length || records.length || days.start || days.end;
   const fitsChart = consent.charts.includes(chart) || isCopyable(consent.provision);
   return isForTreatment && !picksRecords && !hasOuterLimits(consent) && fitsChart

@@ -1,4 +1,7 @@
 // The desk's two parts in an activation: one hospital checks who owns the account, and the other posts the code or hands it over.
+//
+// By an activation, a patient adds an unclaimed chart to her account at another hospital (pages/elsewhere.js). In a
+// task, `first` is the chart here, and `second` that account. A 'hand_over' has its `code` only after the ID check.
 import { words, wordsWith } from '../../words/words.js';
 import { endOfCode } from '../codes.js';
 import { nameAndBirth } from '../names.js';

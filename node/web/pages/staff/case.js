@@ -1,4 +1,7 @@
 // One case of the privacy officer: a timeline of stays and looks, and one verdict for many looks.
+//
+// case_words.js explains a case and a look. `listId` names the list of cases that the officer has seen. With
+// `keep_open`, a review stores verdicts without ending that list.
 import { Trouble } from '../../js/errors.js';
 import { scaleOf } from '../../js/timeline.js';
 import { locale, number, stated, time, words } from '../../words/words.js';
@@ -15,6 +18,7 @@ import { chosenIn, table, when } from './table.js';
  */
 
 const VERDICTS = ['justified', 'unjustified', 'unclear'];
+// `LOOKS_IN_A_REVIEW` is the most that one request sends.
 const [LOOKS_SHOWN, LANES_SHOWN, LOOKS_IN_A_REVIEW] = [1000, 3, 200];
 const BAND_PX = 24;
 
@@ -37,6 +41,7 @@ export async function showCase(here, listId, name) {
       const findings = names.slice(at, at + LOOKS_IN_A_REVIEW).map((look) => ({ look, verdict: typed.get('verdict'), reason: typed.get('reason') }));
       await askNode(here, 'review', { list_id: list.list_id, by: typed.get('by') ?? '', keep_open: true, findings });
     }
+    // After "unjustified" the page stays, because it then offers the next steps.
     await (typed.get('verdict') === 'unjustified' ? here.show() : here.go('inbox', list.list_id));
     say(words('case.signed', { count: number(names === chosen ? chosen.length : found.total) }));
   });

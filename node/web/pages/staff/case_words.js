@@ -1,4 +1,9 @@
 // What the inbox and the page of one case both say about it.
+//
+// A look is an employee's (`account`) access to a patient, from the time `first` on. Its `reasons` say why it stands
+// out. A case groups related looks. Its `kind` is 'employee' or 'many-patients' for one person's looks, and 'colleague'
+// or 'many-people' for the looks at one patient. `count` is the number that stands out, and `usual` the others' median.
+// `open` of its `total` looks have no verdict.
 import { hasWords, number, stated, words } from '../../words/words.js';
 import { html, omitted } from '../template.js';
 import { patientName } from './officer.js';
@@ -11,6 +16,7 @@ import { patientName } from './officer.js';
  *   usual: number | null, due: string, total: number, open: number, looks: Look[] }} Case
  */
 
+// The employee has looked at their own chart, or at that of somebody with the same address.
 const GRAVE = ['oneself', 'address'];
 
 /**

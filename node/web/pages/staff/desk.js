@@ -1,4 +1,9 @@
 // The desk: first the person, then the code on their phone, then one confirmation.
+//
+// A visitor is a `person` from the hospital's list of names, and their chart, `file`, or null (desk_people.js). A chart
+// is `unclaimed` if the hospital has made it without an account. `objected`: the patient has opted out.
+// `desk_recovery`: they let this desk replace a lost key. `keys_to_confirm` are new keys that wait for its check, and
+// `accounts_to_recover` their other charts with such keys. desk_rules.js explains what a scanned code can ask for.
 import { post } from '../../js/node.js';
 import { words } from '../../words/words.js';
 import { codeField, codeImage } from '../codes.js';

@@ -13,6 +13,7 @@ import { checkFields, needsSecond, noteCheck } from './unclaimed.js';
 
 /** @typedef {import('./desk_rules.js').Person} Person */
 
+// How long the signed appointment may take to commit.
 const LIFETIME_S = 600;
 const SCOPES = ['read', 'consent', 'care-team'];
 
@@ -29,6 +30,8 @@ export const guardianLines = (file) => (file?.guardians ?? []).map(({ guardian, 
  * @param {import('./desk_people.js').Visitor} parent
  */
 export function familySteps(here, { person: parent, file: parentsFile }) {
+  // This is the error code with which the hospital refuses every new chart without a key, if it does. With
+  // 'registration.version', the network has no such charts at all. With any other, an existing one can still be added.
   const obstacle = parentsFile?.no_new_files;
   if (obstacle === 'registration.version') return html`<p class="card alarm">${words('trouble.registration.version')}</p>`;
   const place = h('div', { class: 'stack', tabindex: '-1' });

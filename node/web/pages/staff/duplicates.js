@@ -1,4 +1,7 @@
 // Staff who may appear twice. The privacy officer says who is one person, so that patients' blocks follow them.
+//
+// Each key and each login has a DID of its own. `unnamed` counts the DIDs that could not be compared. `can_link` is
+// false before protocol version 8.
 import { get, post } from '../../js/node.js';
 import { hasWords, number, words } from '../../words/words.js';
 import { html, omitted } from '../template.js';

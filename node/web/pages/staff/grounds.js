@@ -1,4 +1,9 @@
 // What a read rests on, and what a patient has decided, for the privacy officer's lists.
+//
+// A line is an entry of the access history (`LedgerLook` in caretrace/answers/access_log.py). Its `ground` is set if
+// something other than a consent permitted it, such as a treatment. `grantees` are those whom a decision names, and
+// `groups` those of them that are roles ("hospital/role"), care teams or studies. `is_upkeep`: a hospital has revoked
+// what the patient's account had granted. `copied_from` is the decision that it has repeated.
 import { hasWords, listed, time, words } from '../../words/words.js';
 import { treatingAt } from '../provisions.js';
 
@@ -28,6 +33,7 @@ export function withoutCopies(lines) {
   for (const copy of decisions.filter(({ actor, patient }) => actor !== patient)) {
     /** @param {any} line */
     const apartMs = (line) => Math.abs(Date.parse(line.time) - Date.parse(copy.time));
+    // A hospital's copy names its original. Her own does not: that is her equal decision at about the same time.
     /** @param {any} line */
     const isOriginal = (line) => (copy.copied_from
       ? line.action === copy.action && line.consent === copy.copied_from.consent && line.outcome === 'ok'

@@ -18,6 +18,7 @@ export function markingForm(here, rows, questionOf, showAgain) {
   const mark = doing(async (/** @type {HTMLFormElement} */ form) => {
     const [typed, chosen] = [new FormData(form), new Set(chosenIn(form))];
     if (!chosen.size) throw new Trouble('marking.none', 'nothing is chosen');
+    // `own` counts the officer's own accesses, which only a deputy can mark.
     const done = { marked: 0, own: 0 };
     for (const each of chosen) {
       const { marked, own } = await askNode(here, 'mistake', { ...questionOf(each), reason: typed.get('reason'), by: typed.get('by') ?? '' });
@@ -48,6 +49,7 @@ export function markingForm(here, rows, questionOf, showAgain) {
  * @param {() => Promise<unknown>} showAgain
  */
 export function lineMarks(here, patient, looks, showAgain) {
+  // The source 'caretrace-offices' has what the desk and the officers did in CareTrace, which no other system reported.
   const lines = looks.filter(({ origin, member, source, mistaken }) =>
     origin === 'ehr' && member === here.me.member && !source.endsWith('caretrace-offices') && !mistaken);
   if (!lines.length) return null;

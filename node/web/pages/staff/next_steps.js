@@ -18,6 +18,7 @@ export function nextSteps(here, looks) {
     for (const patient of new Map(wrong.map((look) => [look.patient.id, look.patient])).values()) {
       const [first, ...more] = wrong.filter((look) => look.patient.id === patient.id).map((look) => look.first);
       const notice = { patient: patient.did, look_time: first, more_times: more, words: typed.get('words'), by: typed.get('by') ?? '' };
+      // Without a chart, or if a notice has no `readers`, nobody can see it. That patient needs a letter.
       if (patient.did && (await askNode(here, 'notice', notice)).readers) told.add(patient.did);
       else unreached.add(patientWords(patient));
     }

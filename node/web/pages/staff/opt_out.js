@@ -11,6 +11,8 @@ import { clerkField } from './unclaimed.js';
 
 /** @typedef {import('./desk_people.js').Visitor} Visitor */
 
+// Choose the sentence `unclaimed.OUTCOME`. `unclaimed`: the chart has no account, so an opt-out closes it. `closed`: it
+// closes the chart all the same. `patient`: any other chart stays open. `known`: the node knows the MRN.
 /** @param {{ objected: boolean, unclaimed: boolean, closed: boolean, patient: string | null, known: boolean }} done */
 function outcomeOf(done) {
   if (!done.objected) return 'withdrawn';
@@ -50,6 +52,7 @@ const wishes = (withdraws) => html`<div>${choice('wish', 'object', words('unclai
  * @param {() => Promise<unknown>} onSaved
  */
 export function optOutStep(here, { person, file }, withdraws, onSaved) {
+  // A chart with a `claimed_height` began unclaimed. An opt-out changes nothing for one that began as an account.
   const beganWithAccount = file && !file.unclaimed && !file.claimed_height && !file.objected;
   const effect = beganWithAccount ? words('unclaimed.noEffect', { number: numberOf(person) }) : words('unclaimed.objectLead');
   const save = doing(async (/** @type {HTMLFormElement} */ form) => {

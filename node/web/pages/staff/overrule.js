@@ -3,6 +3,7 @@ import { get } from '../../js/node.js';
 import { time, words } from '../../words/words.js';
 import { h, nothing, part } from '../view.js';
 
+// A protocol version.
 const STRICTER_VERDICT_SINCE = 7;
 
 /**

@@ -11,6 +11,8 @@ const DAY_MS = 86_400_000;
 
 /**
  * The question that a line of the trail belongs to; null if it is of no interest here.
+ * `member` is the reader's hospital, `custodian` the record's, and `sponsor` the patient's. 'own': our staff read our
+ * record. 'elsewhere': they read another hospital's. 'here': others read our record, or our patient's.
  * @param {any} line
  * @param {string[]} ours this hospital, and those that it has taken over
  */

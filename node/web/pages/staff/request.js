@@ -1,4 +1,9 @@
 // One request of a patient, as the privacy officer sees and answers it.
+//
+// Its `kind` is 'complaint', 'correction' or 'erasure'. `outcome` is null until it has ended. `author` is not the
+// patient if somebody acts for them. `corrected_by` is the record's next version. `erasure` is the ledger's status:
+// 'not-requested' until the patient has signed it, and 'complete' when every holder has answered. Those in
+// `retained_by` must keep their copy by law.
 import { Trouble } from '../../js/errors.js';
 import { WORDS_MAX } from '../../js/messages.js';
 import { day, time, words } from '../../words/words.js';

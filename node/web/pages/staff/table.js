@@ -9,6 +9,7 @@ import { save } from '../view.js';
  * @typedef {{ filter: string, column: number | null, isDescending: boolean }} Arrangement
  */
 
+// A table with fewer rows has no filter.
 const FILTERED_FROM = 6;
 
 /**

@@ -1,4 +1,11 @@
 // The desk's worklist: two entries side by side, and whether they are one person.
+//
+// A task is any question that the node has for the desk about the chart `first`, or about that and `second`.
+// `WorklistTask` in caretrace/answers/worklist.py explains each `kind` and its `decisions`. Here:
+// * 'hand_over', and a task with a `code`: a patient wants this chart in her account elsewhere (activation.js).
+// * `unassigned` are records that may be either person's, after a wrong merge or a 'moved_visit'.
+// * `outdated`: a match rested on details that have changed since.
+// * 'overlay' and 'message': another name or birth date has come under an MRN. `second` has what was reported.
 import { get, post } from '../../js/node.js';
 import { birthday, hasWords, listed, time, words } from '../../words/words.js';
 import { html, omitted, stateful } from '../template.js';
@@ -87,6 +94,7 @@ function taskCard(here, task, tasks, decide) {
   if (task.outdated && !task.second?.name) return outdatedLinkCard(here, task, decide);
   /** @type {(key: string, traits: string[]) => unknown} */
   const traitsLine = (key, traits) => (traits.length ? html`<p>${words(key, { traits: listed(traits.map(traitName)) })}</p>` : omitted);
+  // Another hospital may have several candidates for one patient.
   const rivals = tasks.filter(({ kind, first, second }) => kind === 'match' && first.patient === task.first.patient && second?.member === task.second?.member);
   const place = rivals.indexOf(task) + 1;
   return html`<article class="card stack" data-kind=${task.kind}>

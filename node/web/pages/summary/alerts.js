@@ -9,13 +9,14 @@ import { forbidsResuscitation } from './problems.js';
 
 // HL7's and LOINC's kinds of advance directives.
 const DIRECTIVES = ['acd', 'dnr', 'polst', 'hcd', '75320-2', '42348-3', '84095-9'];
-// An order that is completed may only have been signed, and still hold.
+// 'completed' is not here: such an order may only have been signed, and still hold.
 const OVER = ['inactive', 'revoked', 'cancelled', 'rejected'];
 /** @type {(...concepts: unknown[]) => string} */
 const namesOf = (...concepts) => unique(concepts.flatMap(list).map(named)).join(', ');
 /** @type {(key: string, name: string) => string} */
 const labelled = (key, name) => [words(key), name].filter(Boolean).join(': ');
 
+// The scope 'adr' of a Consent is FHIR's code for an advance directive.
 /** @type {Map<string, (resource: Fhir) => string | false>} For each type: the title, or false if the resource is no alert. */
 const TITLES = new Map(Object.entries({
   Flag: (/** @type {Fhir} */ { code }) => named(code) || words('chart.note'),
@@ -35,6 +36,7 @@ export function alerts(entries) {
   /** @typedef {typeof all[0]} Alert */
   const isOver = (/** @type {Alert} */ { resource }) => OVER.includes(resource.status);
   const remarksOf = (/** @type {Alert} */ { resource }) => [resource.status !== 'active' && statusWords(resource.status), ...notesOf(resource)];
+  // A `Section` (entries.js) folds what is entered in error or over. `alike` groups the alerts that share a line.
   const active = section.without('chart.left.over', section.valid(all), isOver, (/** @type {Alert} */ { title }) => title);
   for (const same of alike(active, (/** @type {Alert} */ each) => [each.title, named(each.resource.code) || each.record, remarksOf(each)])) {
     const [{ title, type }] = same;

@@ -9,6 +9,7 @@ import { namesStay } from './stays.js';
 /** @typedef {import('./contents.js').Entry} Entry */
 /** @typedef {import('./stays.js').Find} Find */
 
+// The types that are marked if their visit is cancelled. A medicine that has ended needs no mark.
 const DEPENDENTS = /^(Condition|Procedure|MedicationRequest|MedicationStatement)$/;
 const NOTES = Object.values(VISIT_CANCELLATION_NOTES);
 

@@ -1,4 +1,8 @@
 // A culture is one line for each organism, with a table of its susceptibilities.
+//
+// An isolate is an organism that grew in a culture. Each antibiotic that was tested on it is a result of its own.
+// results.js makes a line for each, and `withAntibiograms` moves those into the `antibiogram` of the organism's line.
+// `order` is the laboratory's number for the order. `ownRecords` are a line's records without its earlier values.
 import { words } from '../../words/words.js';
 import { extensionsOf, partOf } from './derived.js';
 import { day, grouped, hasCode, list, named, string, unique } from './entries.js';
@@ -33,6 +37,7 @@ export function isolateFinder(observations, find) {
       return { organism, antibiotic, order };
     }
     // Records that were converted without the extension have the organism only in their name.
+    // For example: "Ampicillin (for: Escherichia coli)".
     const [antibiotic, inName] = testName(entry.resource.code).split(' (for: ');
     if (inName) return { organism: inName.slice(0, -1), antibiotic, order: '' };
     const nearest = susceptibilityOf(entry.resource) ? parentOf(entry) : undefined;
@@ -42,6 +47,7 @@ export function isolateFinder(observations, find) {
   };
 }
 
+// Whether a line names the organism of a tested antibiotic. The surest link decides: the record, the order, or the day.
 /** @type {(culture: Line, tested: Line) => boolean} */
 function isCultureOf(culture, { isolate, hospitals, when }) {
   if (!culture.hospitals.includes(hospitals[0]) || !culture.value.split('\n').includes(isolate.organism)) return false;

@@ -16,7 +16,9 @@ import { momentWords, phaseOf, timingWords } from './timing.js';
 // The largest dose without a unit that is read as a number of tablets or capsules.
 const COUNT_MAX = 2;
 const FREQUENCIES = new Map(Object.entries(DAILY_FREQUENCIES));
+// A unit that only counts pieces: "tab", "{tablets}", "Tabletten", "capsule".
 const COUNTED_UNIT = /^\{?(tab(lets?|letten?)?|tbl|cap(sules?)?)\}?$/i;
+// What surrounds a name or a code in a table's cell: "medication: " before it, or ", [rxnorm: 198371]" after it.
 const IDENTIFYING_HEADING = /^((medication|medicine|material|drug|product|generic|name|rxnorm|code|status)[a-z ]*: )+|,? \[rxnorm: \d+\]$/g;
 // C38288 is the NCI Thesaurus code for the oral route.
 const BY_MOUTH = /^(oral( route( of administration)?)?|by mouth|po|c38288)$/i;
@@ -29,6 +31,9 @@ export const dosagesIn = (resource) => [...list(resource.dosageInstruction), ...
 
 /**
  * The dose and the rate. An administration has them in the dosage itself.
+ * `one`, `each` and `inner` put an element into words, and mark it as read. `inner` is for one with elements of its
+ * own. A third argument is the key of a sentence around the words: 'dose.rate' is "at a rate of {text}". `peek` gets
+ * an element without marking it, and `skip` marks it without words.
  * @param {Elements} holder
  */
 const amountWords = (holder) => [
@@ -60,6 +65,8 @@ function neededWords(dosage) {
 
 /**
  * The sender's text does not replace the other elements: it often lacks the maximum or the dates.
+ * The result is the text, and in brackets the parts that it does not already say. A part is a coded element in words.
+ * The text "5 mg; Route: PO" has the clauses "5 mg" and "po", so a coded 5 mg and an oral route add nothing.
  * @param {Elements} dosage
  */
 function instructionWords(dosage) {
@@ -69,6 +76,7 @@ function instructionWords(dosage) {
   const clauses = text.toLowerCase().replace(/(?<![\d.,])[1-9]\d{3,}(?![\d.,])/g, numberWords).split(/[;,] |(?:^| )= |\b(?:route|instructions): /);
   // "Dose: 500 MG" says more than a coded 500 without a unit.
   const statedDose = text.match(/\bDose: (\d+(?:\.\d+)?) [a-z]/i)?.[1];
+  // The part "1 × every 8 hours" equals the clause "every 8 hours". All names of the oral route are equal.
   const isInText = (/** @type {string} */ part) => clauses.includes(part.toLowerCase().replace(/^1 × (?=every)/, ''))
     || (statedDose && part === Elements.read({ value: Number(statedDose) }, [], quantityWords))
     || (BY_MOUTH.test(part) && clauses.some((/** @type {string} */ each) => BY_MOUTH.test(each)));
@@ -133,6 +141,7 @@ function structureText(dosage) {
   const written = string(dosage?.text).toLowerCase().match(WRITTEN_DOSE_PATTERN);
   const repeat = dosage?.timing?.repeat;
   if (!written || repeat?.period || repeat?.frequency) return dosage;
+  // "take 500 mg twice daily" gives "500", "mg" and "twice daily".
   const [, value, unit, rest] = written;
   const doses = list(dosage.doseAndRate ?? { doseQuantity: { value: Number(value), unit } });
   const quantity = doses[0]?.doseQuantity ?? {};
@@ -143,7 +152,8 @@ function structureText(dosage) {
 }
 
 /**
- * Return an instruction in one of the ways in which systems write it. Its text counts only if the amount or the schedule is not structured.
+ * Return one form for all the ways in which systems write an instruction. The oral route is dropped, and so is a unit
+ * that only counts pieces. The text counts only if the amount or the schedule is not structured.
  * @param {any} dosage
  */
 function normalised(dosage) {
@@ -152,6 +162,7 @@ function normalised(dosage) {
   const repeat = { frequency: 1, ...plain.timing?.repeat };
   if (!repeat.period) return plain;
   // For the comparison, "every 8 hours" becomes "3 times daily".
+  // These are the intervals that `DAILY_FREQUENCIES` knows in words, so a coded schedule equals a written one.
   const isDaily = repeat.frequency === 1 && repeat.periodUnit === 'h' && [6, 8, 12, 24].includes(repeat.period) && !repeat.periodMax && !repeat.frequencyMax;
   plain.timing = { ...plain.timing, repeat: isDaily ? { ...repeat, frequency: 24 / repeat.period, period: 1, periodUnit: 'd' } : repeat };
   if (!dose?.doseQuantity || others.length) return plain;

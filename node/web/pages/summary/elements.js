@@ -7,6 +7,7 @@ import { isNumber, list, numeric, string } from './entries.js';
 const COMPARATORS = ['<', '<=', '>=', '>'];
 const TIME_UNITS = ['s', 'min', 'h', 'd', 'wk', 'mo', 'a'];
 // A handwritten or small "U" is taken for a zero, and "µg" for "mg". So doses have these units in full.
+// The patterns match "U", "E", "IU", "I.E.", "ug" or "mcg", alone or before a slash, as in "U/h".
 const WRITTEN_OUT = Object.entries({ units: /^(U|\[U\]|E)(?=$|\/)/i, internationalUnits: /^(\[IU\]|I\.?[UE]\.?)(?=$|\/)/i, micrograms: /^([uµμ]g|mcg)(?=$|\/)/i });
 
 /** @param {unknown} value */

@@ -1,4 +1,7 @@
 // A laboratory sends "no growth so far", and later the organisms under other sub-ids. It never takes the first back.
+//
+// A sub-id (OBX-4 in HL7 v2) tells the results of one test apart. A result's `identifier` is that of its order.
+// results.js folds the replaced ones. One with an `interpretation`, or that a final report still names, stays.
 import { NO_FINDING_PATTERN } from '../../js/summary_definition.js';
 import { senderOf } from './derived.js';
 import { list, named, string } from './entries.js';

@@ -9,6 +9,7 @@ const CLINICAL = /^(AllergyIntolerance|Condition|Medication(Request|Statement|Di
 const INTENTS = ['proposal', 'plan', 'option', 'order', 'original-order', 'reflex-order', 'filler-order', 'instance-order'];
 // `focus`: the result is about somebody else, such as a fetus. The last six are negations of FHIR before R4.
 const MODIFIERS = ['implicitRules', 'focus', 'isSubpotent', 'notGiven', 'notDone', 'notPerformed', 'wasNotGiven', 'wasNotTaken', 'taken'];
+// With these values, such an element negates nothing. 'y' is the "yes" of `taken`.
 /** @type {unknown[]} */
 const HARMLESS = [false, 'false', 'y'];
 

@@ -1,5 +1,8 @@
 // Counts the prescriptions that share a line, and says when a course is due to end. Neither hides a medicine.
 // node/formats/summary/orders.py has the same rules.
+//
+// `firstList` is set for an entry from a document's list of medicines, and `sender` is the system that wrote an entry,
+// here called a feed (medicine_lists.js).
 import { DAYS_PER_UNIT, ORDERS_NAMED_MAX } from '../../js/summary_definition.js';
 import { words } from '../../words/words.js';
 import { extensionsOf } from './derived.js';
@@ -37,6 +40,7 @@ function courseEnd(medicine) {
 function separateOrders(same) {
   const orders = same.filter(({ type, resource, firstList }) => type === 'MedicationRequest' && resource.intent === 'order' && !firstList);
   const occasionOf = (/** @type {Medicine} */ { hospital, when }) => `${hospital} ${day(when)}`;
+  // The newest order comes last here, so its feed is the one that counts.
   const feeds = new Map([...orders].reverse().map((order) => [occasionOf(order), order.sender]));
   return orders.filter((order) => feeds.get(occasionOf(order)) === order.sender);
 }
@@ -55,6 +59,7 @@ function supplyWords(order) {
  */
 export function orderNotes(same) {
   const ends = same.map(courseEnd).sort();
+  // An empty end sorts first. So the last day is said only if every entry has one.
   const course = ends[0] && words('chart.courseEnd', { day: dayWords(ends.at(-1)) });
   const orders = separateOrders(same);
   if (orders.length < 2) return [course, ...same.map(supplyWords)];

@@ -1,6 +1,7 @@
 // Reads a usual range that a laboratory has written as text: "135-145", "3,5 bis 5,1 mmol/l", "<5".
 
 const NUMBER = String.raw`([-+]?(?:\d+(?:[.,]\d+)?|\.\d+))`;
+// A unit is one word that cannot be the rest of a number, such as "mmol/l", or a power such as "10*9/L".
 const UNIT = String.raw`\s*([^\s\d.,:-]\S*|10\S+)?`;
 const BETWEEN = new RegExp(String.raw`^${NUMBER}\s*(?:[-–—]|\.\.\.?|to|bis)\s*${NUMBER}${UNIT}$`, 'i');
 const ONE_SIDED = new RegExp(String.raw`^(<=?|>=?|≤|≥|up to|bis|ab)\s*${NUMBER}${UNIT}$`, 'i');
@@ -21,6 +22,7 @@ const LENGTH_MAX = 60;
 export function rangeInText(text, measured = NaN) {
   const bare = text.length > LENGTH_MAX ? '' : text.replace(/^[([](.*)[)\]]$/, '$1').trim();
   const [both, one] = [BETWEEN.exec(bare), ONE_SIDED.exec(bare)];
+  // For "<5", `first` is the sign and `second` the number.
   const [, first, second, unit] = both ?? one ?? [];
   const isGravity = NEAR_ONE.test(first) && NEAR_ONE.test(second) && Math.round(measured) === 1;
   if (!second || (!isGravity && (AMBIGUOUS.test(first) || AMBIGUOUS.test(second)))) return {};

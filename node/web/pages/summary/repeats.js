@@ -1,4 +1,6 @@
 // One fact may be in several records: an allergy from a message, from a letter, and from another hospital.
+//
+// hiding.js hides them together. A line with a `passage` quotes a document's text, and is no fact.
 import { words } from '../../words/words.js';
 import { allergen } from './allergies.js';
 import { unique } from './entries.js';

@@ -38,6 +38,8 @@ const pointOf = ({ when, at, value, range, flag, resource, sampleNotes, hospital
 
 /**
  * Return a series for each unit, and for the upper and the lower blood pressure.
+ * They are the items of results.js. A blood pressure has its two values as `parts`, each with its LOINC code as
+ * `pressure`. `limits` is the usual range as numbers.
  * @param {Fhir[]} items The results of one test.
  * @returns {Series[]}
  */
@@ -68,6 +70,7 @@ export function smallPlot(all, { width, height, margin } = { width: WIDTH, heigh
   const series = all.filter(({ unit }) => unit === all[0].unit);
   const lines = series.map(plottable).filter(({ length }) => length);
   const limits = series.flatMap(({ band }) => [band.low, band.high]).filter((limit) => limit !== undefined);
+  // One value is worth a plot only beside its usual range.
   if (!lines.some(({ length }) => length > (limits.length ? 0 : 1))) return null;
   const across = scale(lines.flat().map(({ at }) => at), margin, width - margin, width - margin);
   const up = scale([...lines.flat().map(({ number }) => number), ...limits], height - margin, margin, height / 2);

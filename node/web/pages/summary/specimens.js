@@ -12,7 +12,9 @@ const BY_CODE = Object.entries({
   venous: '2705-2 2021-4 2746-6 14627-4 2519-7',
 }).map(([kind, codes]) => ({ kind, codes: codes.split(' ') }));
 const NAMES_SPECIMEN = /\bur(in\w*)?\b|\bcsf\b|spinal|liquor|arteri|\bven(ous|ös)/i;
+// Specimens that add nothing to a key: "Serum", "Whole blood sample", "Urine".
 const PLAIN_SAMPLE = /^(ser(um)?|plas(ma)?|serum or plasma|(whole )?blood|bld|blut|urine?)( specimen| sample)?$/i;
+// The " in Serum or Plasma" of a LOINC name, at its end or before " by " and a method.
 const IN_SERUM = / (in|of) (serum|plasma|blood)((,| or|, or) (serum|plasma|blood))*(?= by |$)/i;
 
 /**
@@ -36,6 +38,7 @@ export function specimenOf({ code }, observation, specimen) {
   /** @type {Fhir[]} */
   const all = codings(code);
   const kind = NAMES_SPECIMEN.test(name) ? '' : BY_CODE.find(({ codes }) => all.some((each) => codes.includes(each.code)))?.kind;
+  // A LOINC name has its specimen after "in": "Sodium in Urine by ..." gives "urine".
   const inDisplay = all.map(({ display }) => testName({ text: display }).match(/ in (.+?)(?: by |$)/)?.[1]).find(Boolean);
   const stated = named(specimen?.type) || string(observation.specimen?.display) || (kind ? words(`chart.specimen.${kind}`) : inDisplay);
   return unique([stated, named(specimen?.collection?.bodySite), named(observation.bodySite)]).filter((each) => !name.toLowerCase().includes(each.toLowerCase()));

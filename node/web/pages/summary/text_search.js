@@ -6,6 +6,7 @@ import { plainText, textOf } from '../../js/note_text.js';
 
 // These elements are for programs.
 const TECHNICAL = ['resourceType', 'id', 'meta', 'reference', 'system', 'url', 'data', 'contentType'];
+// The characters that a passage shows on each side of its word.
 const AROUND = 60;
 
 /** @param {string} text */
@@ -18,6 +19,7 @@ const loose = (/** @type {string} */ text) => plain(text).replace(/(?<=[aou])e/g
  * @param {Row} row
  */
 function textsOf({ resource, type, title, text = '' }) {
+  // A row without a `type` is no FHIR resource. It has its content as `text`, which is empty if that is no text.
   const files = type ? attachmentsOf(resource).map((file) => textOf(file.base64, file.type)) : [text];
   const texts = [title, ...files];
   const holders = [resource];

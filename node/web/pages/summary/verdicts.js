@@ -1,4 +1,8 @@
 // What the summary says of each record. A view that shows a record by itself repeats that, and judges nothing.
+//
+// The lists (record_rows.js) and the printout use this. A record has a line, or is in a section's `leftOut`, with a
+// `reason` that is the end of a key `chart.left.*` in words/chart_en.js. 'ward' is an order of an earlier stay, and
+// 'denial' a "none" that other entries contradict.
 import { words } from '../../words/words.js';
 import { grouped, unique } from './entries.js';
 
@@ -8,6 +12,9 @@ import { grouped, unique } from './entries.js';
 // Other reasons to fold a record do not change its meaning.
 const REASONS = ['replaced', 'refuted', 'ended', 'ward', 'denial'];
 
+// A line's `group` is the heading below which it stands, and `stressed` has its warnings. 'usual' and 'history' only
+// fold quiet results. `isJoined`: it is a report of several results. A denial that `isQuiet` is in doubt, and its title
+// says so (chart/contents.js).
 /** @type {(line: Line) => string[]} */
 function remarksOf({ group, heading, title, stressed, isDenial, isQuiet, isJoined }) {
   if (isJoined) return [words('chart.partOfReport')];

@@ -1,5 +1,17 @@
 // A report may come as one result for each line. A line means nothing out of its place, so they are read as one text.
 // node/formats/summary/reports.py has the same rules.
+//
+// For example, a laboratory may send "No evidence of" and "malignancy" as two results. results.js asks for
+// the `writtenReports`, and shows each as one line of the summary, which `joinLines` makes.
+//
+// An `Item` is one value of an Observation, which is its `resource`:
+// * `title` is the name that people see. `test` is equal for results that can replace each other, and otherwise empty.
+// * `range` is its usual range in words, and `flag` a word such as "high". `susceptibility` is one such as "resistant".
+// * `isolate` names the organism on which an antibiotic was tested (cultures.js).
+// * `asContained`: the Observation as its report contains it. A reference leads there, not to the copy in `resource`.
+//
+// A `Line` is made by `resultLine` in results.js. Its `mark` is its colour: 'danger', 'abnormal', 'check' or empty.
+// `stressed` has the notes that must not be missed. A `group` puts it below a heading, or into a fold.
 import { day, dayWords, grouped, hasCode, list, named, unique } from './entries.js';
 
 /** @typedef {import('./contents.js').Entry} Entry */
@@ -7,9 +19,10 @@ import { day, dayWords, grouped, hasCode, list, named, unique } from './entries.
 /** @typedef {Record<string, any>} Line */
 /** @typedef {{ title: string, parts: (Item | undefined)[], items: Item[] }} WrittenReport A missing part is undefined. The `items` get no other line. */
 
-// Stands for a result that the report names, but that is not among the open ones.
+// Stands for a result that the report names, but that is not in any record that the reader has opened.
 const OMISSION = '[…]';
 
+// An empty line of a text comes as a result whose value is absent for the reason 'unknown'.
 /** @type {(item: Item) => boolean} */
 const isBlank = ({ hasValue, resource }) => !hasValue && hasCode(resource.dataAbsentReason, 'unknown');
 
@@ -36,6 +49,8 @@ function textAmong(results) {
 export function writtenReports(items, reports, find, standsAlone) {
   const itemOf = new Map(items.map((item) => [item.asContained ?? item.resource, item]));
   const organisms = new Set(items.map(({ isolate }) => isolate?.organism));
+  // A result that can be understood alone is not merged: it has a range or components, is part of a culture's table, or
+  // `standsAlone`, as a blood group does. The others are `free` until a report takes them, so each is in one text.
   const hasOwnLine = (/** @type {Item} */ item) => item.range || item.resource.component || item.isolate || organisms.has(item.value.text) || standsAlone(item);
   const free = new Set(items.filter((item) => !hasOwnLine(item)));
   const byTest = grouped(items, (/** @type {Item} */ { test }) => test);
@@ -55,6 +70,8 @@ export function writtenReports(items, reports, find, standsAlone) {
   });
 }
 
+// Whether parts with one name are told apart by their codes. If they bear the report's own name and have no numbers,
+// they are taken for lines of one text, and get none.
 /** @type {(sameName: Item[], hasReportsName: boolean) => boolean} Some senders give each line of one text its own code. */
 const needCodes = (sameName, hasReportsName) => unique(sameName.map(({ codes }) => codes[0])).length > 1
   && (!hasReportsName || sameName.some(({ value }) => value.number !== undefined));
@@ -85,6 +102,7 @@ export function textOfReport({ title, parts }) {
  */
 export function joinLines(report, lines) {
   const all = (/** @type {string} */ field) => unique(lines.flatMap((each) => each[field]));
+  // Without any mark, a line outside a group wins, so that the report is not folded along with one quiet part.
   const gravest = lines.find(({ mark }) => mark === 'danger') ?? lines.find(({ mark }) => mark) ?? lines.find(({ group }) => !group) ?? lines[0];
   return {
     ...gravest, title: report.title, value: textOfReport(report), flag: report.parts.length > 1 ? '' : gravest.flag,
