@@ -138,6 +138,7 @@ def test_a_code_is_read_although_the_first_search_for_its_corners_fails(network:
 def sign_in_with_the_printed_key(phone: Browser, folder: Path) -> None:
     until(lambda: any(folder.glob("caretrace-*.key")))
     (key_file,) = folder.glob("caretrace-*.key")
+    phone.press("nav a", "Account")
     phone.press("#to-openers")
     phone.press("#to-backup")
     phone.write("[name=file]", str(key_file))
