@@ -61,8 +61,8 @@ class StudyEnrolmentSubmitter:
         self._seen: EnrolmentCursor | None = None
         self._progress_s = 0.0
         self._submitted_s = 0.0
-        # The current study, and its first page that was not submitted yet.
-        self._submitted: tuple[bytes, int] = (b"", 0)
+        # The current study with its version, and its first page that was not submitted yet.
+        self._submitted: tuple[bytes, int, int] = (b"", 0, 0)
         chain.listen(self._on_block)
 
     def _on_block(self, _committed: NewlyCommittedBlock) -> None:
@@ -85,9 +85,13 @@ class StudyEnrolmentSubmitter:
         if cursor != self._seen:
             self._seen = cursor
             self._progress_s = now_s
-        study, submitted = self._submitted
+        entry = STUDIES.get(self._chain.ledger.state, cursor.study)
+        assert entry is not None, "an enrolment belongs to a study"
+        study, version, submitted = self._submitted
+        # Each version's enrolment begins at the first page again.
+        is_same = (study, version) == (cursor.study, entry.version)
         # If this node is already submitting this enrolment, it continues without waiting for its turn.
-        is_mine = study == cursor.study and cursor.page <= submitted and now_s < self._submitted_s + PORTIONS_AGAIN_S
+        is_mine = is_same and cursor.page <= submitted and now_s < self._submitted_s + PORTIONS_AGAIN_S
         if not is_mine:
             due_s = self._progress_s + TURN_S * enrolment_submitter_rank(
                 self._chain.ledger.state, self._name, cursor.study
@@ -98,7 +102,7 @@ class StudyEnrolmentSubmitter:
         until = min(cursor.pages, cursor.page + PORTIONS_PER_BLOCK_MAX)
         if submitted >= until:
             return
-        self._submitted = (cursor.study, until)
+        self._submitted = (cursor.study, entry.version, until)
         self._submitted_s = now_s
         await self._submit_portions([EnrolPortion(cursor.study, page) for page in range(submitted, until)])
 

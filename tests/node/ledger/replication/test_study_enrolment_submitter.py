@@ -22,6 +22,7 @@ from caretrace.protocol.transaction import (
 )
 from node.ledger.contracts.entries import STUDIES
 from node.ledger.contracts.study import ENROLLING, ETHICS_BOARDS
+from node.ledger.replication import system_transactions
 from node.ledger.replication.system_transactions import enrolment_submitter_rank
 from tests.node.ledger.replication.conftest import Make
 from tests.support.chain import NAMES
@@ -127,6 +128,23 @@ async def test_the_leading_members_node_has_everybody_enrolled_who_matches(genes
         2,
         3,
     ]
+
+
+async def test_a_version_that_follows_at_once_is_enrolled_by_the_leading_member_too(
+    genesis: Genesis, make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(system_transactions, "PORTIONS_AGAIN_S", 3600.0)
+    nodes = [make(name) for name in NAMES]
+    async with running(*nodes):
+        study = await approved_study(nodes[0], genesis)
+        await until(lambda: all(is_enrolled(node, study) for node in nodes))
+        terms = STUDIES.get(nodes[0].ledger.state, study).terms
+
+        await order(nodes[0], signed(genesis, "study.register", RegisterStudy(study, terms), [REN], "south"))
+        await order(nodes[0], signed(genesis, "study.approve", ApproveStudy(study, 2, PROTOCOL), [BOARD], "east"))
+        await until(lambda: len(portions(nodes[0])) == 4)
+
+    assert {event.member for event in portions(nodes[0])} == {"south"}
 
 
 async def test_where_the_leading_member_is_down_another_takes_its_turn(genesis: Genesis, make: Make) -> None:
