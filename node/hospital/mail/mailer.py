@@ -687,7 +687,8 @@ class MailSubscriptions:
                     continue
                 for person in people & set(_audience(state, news, now_ms // 1000)):
                     entry = entries[person] = entries.get(person) or await self.show(person)
-                    if entry.confirmed and height > entry.since_height and not await self._is_closed(person, news):
+                    is_new = height > entry.since_height
+                    if entry.confirmed and is_new and not await self._is_closed(state, person, news):
                         notifications.append(
                             QueuedNotification(
                                 person=person,
@@ -709,11 +710,9 @@ class MailSubscriptions:
             self._on_queued()
         self._progress = progress
 
-    async def _is_closed(self, person: bytes, news: NotifiableEvent) -> bool:
+    async def _is_closed(self, state: StateReader, person: bytes, news: NotifiableEvent) -> bool:
         """Tell whether news is about the read of a record that is closed to this person, as a guardian."""
-        access = (
-            ACCESSES.get(StateWithDisclosurePermits(self._context.ledger), news.access) if news.kind == "read" else None
-        )
+        access = ACCESSES.get(state, news.access) if news.kind == "read" else None
         return access is not None and access.record in (await self._limits.hidden_from(person, news.patient)).records
 
     async def _keep(self, person: bytes, entry: Subscriber, notifications: list[QueuedNotification]) -> Subscriber:

@@ -4,6 +4,7 @@ import re
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -19,6 +20,7 @@ from node.hospital.mail import mailer
 from node.hospital.mail.mailer import MailStore
 from node.hospital.mail.messages import MailError
 from node.hospital.records.ingest.uploads import RecordMetadata
+from node.ledger.views import disclosure
 from tests.support.api_server import operating, services_of, until
 from tests.support.deaths import record_death
 from tests.support.fixtures.mailer_fixtures import BEN, DORA, EMIL, HERS, PIA, Town
@@ -361,3 +363,19 @@ async def test_a_delegate_is_told_once_of_a_reader_whose_first_record_is_hidden_
         town.ok("access.served/2", ServeReads(decided.accesses), service("north"))
 
     assert [(to, len(lines(text))) for to, text in await town.sent()] == [("dora@example.org", 1)]
+
+
+async def test_the_permits_of_a_disclosure_are_derived_once_for_all_its_records(
+    town: Town, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await town.subscribe()
+    town.grant(PIA, Provision(effect="permit", practitioners=(BEN.key,), purposes=("TREAT",)))
+    call = DiscloseRecords(tuple(town.add_record("imaging") for _ in range(5)), "north", "TREAT")
+    assert town.do("access.disclose", call, [BEN, service("north")], "south").code == "ok"
+    lookups = Mock(wraps=disclosure.find_disclosure_of)
+    monkeypatch.setattr(disclosure, "find_disclosure_of", lookups)
+
+    await town.mail.collect()
+
+    assert lookups.call_count == 1
+    assert [to for to, _ in await town.sent()] == [HERS]
