@@ -257,7 +257,7 @@ def _excepted_name(session: Session, text: str) -> str:
             error.hint = hint
         raise
     # A clinic may call itself "Reproductive Health". To except it would share the records that were meant.
-    if meant and found != member_named(text) and not session.wallet.knows(text, session.status.member):
+    if meant and found != text.lower() and not session.wallet.knows(text, session.status.member):
         raise usage_error(no_code, f"{hint}; to except who is called so, give {found}")
     return found
 

@@ -8,6 +8,8 @@ import pytest
 
 from caretrace import CareTraceError, Client, Wallet
 from tests.cli.conftest import enrol
+from tests.support.chain import NAMES
+from tests.support.governance_ledger import card, vote_for
 from tests.support.operated_nodes import Operated, operated
 from tests.support.patience import until
 from tests.support.program import PATIENCE_S
@@ -151,6 +153,18 @@ def test_a_hospital_is_not_selected_by_a_topic_or_one_word(
     changing.ask(f'staff hospital "{called}"')
 
     assert hint in changing.refusal(f"consent grant --patient pia {line} --purpose TREAT", exit_code=exit_code)["hint"]
+
+
+def test_the_words_of_a_topic_do_not_except_a_member_whose_ledger_name_they_spell(changing: Names) -> None:
+    vote_for(changing.network.chain, card("reproductive-health"), *NAMES[:3])
+    grant = "consent grant --patient pia --to north --purpose TREAT --except"
+
+    hint = changing.refusal(f'{grant} "reproductive health"')["hint"]
+    changing.ask(f"{grant} reproductive-health")
+
+    assert "give the code: SEX" in hint
+    (consent,) = changing.ask("consent list pia")["consents"]
+    assert [each["members"] for each in consent["provision"]["provisions"]] == [["reproductive-health"]]
 
 
 def test_a_program_must_name_the_member_because_nobody_sees_who_is_meant(names: Names) -> None:
