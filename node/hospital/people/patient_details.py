@@ -5,7 +5,7 @@ Each hospital that knows the patient decides by ``ReaderRights`` what it tells.
 
 import logging
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import TypeVar
 
@@ -97,38 +97,47 @@ class PatientDetails:
 
     async def deaths(self, patients: Sequence[bytes], who: bytes) -> tuple[list[tuple[bytes, str, str]], set[str]]:
         """Return DID, hospital and day of each death that a treating clinician is told, and the silent hospitals."""
-        silent = set[str]()
+        silent = dict[str, NameRequest]()
         treated = await in_thread(self._treated, who, patients)
         responses = {self._context.member: await in_thread(self._own_deaths, treated)}
 
         async def ask(member: str, request: NameRequest) -> None:
             response = await DEATHS_SERVICE.try_request(self._context.peers, member, request)
             if response is None:
-                silent.add(member)
+                silent[member] = request
             responses[member] = response or ()
 
         async with trio.open_nursery() as nursery:
             for member, request in self._requests(who, treated).items():
                 nursery.start_soon(ask, member, request)
         told = ((did, member, sanitise_text(day)) for member, response in responses.items() for did, day in response)
-        return sorted(each for each in told if each[0] in treated), silent
+        return sorted(each for each in told if each[0] in treated), await self._of_readable_charts(silent)
 
     async def contacts(self, patient: bytes, who: bytes) -> tuple[list[PhoneContact], set[str]]:
         """Return whom to telephone, as all hospitals tell a treating clinician, and the silent hospitals."""
-        silent = set[str]()
+        silent = dict[str, NameRequest]()
         treated = await in_thread(self._reachable, who, [patient])
         responses = {"": await in_thread(self.own_contacts, treated)}
 
         async def ask(member: str, request: NameRequest) -> None:
             told = await CONTACTS_SERVICE.try_request(self._context.peers, member, request)
             if told is None:
-                silent.add(member)
+                silent[member] = request
             responses[member] = tuple(PhoneContact(*map(sanitise_text, each)) for each in told or ())
 
         async with trio.open_nursery() as nursery:
             for member, request in self._requests(who, treated).items():
                 nursery.start_soon(ask, member, request)
-        return [*dict.fromkeys(each for member in sorted(responses) for each in responses[member])], silent
+        contacts = [*dict.fromkeys(each for member in sorted(responses) for each in responses[member])]
+        return contacts, await self._of_readable_charts(silent)
+
+    async def _of_readable_charts(self, silent: Mapping[str, NameRequest]) -> set[str]:
+        """Return the silent hospitals that the clinician may learn of. Each shows a hospital that a patient uses."""
+
+        def may_read_any(request: NameRequest) -> bool:
+            return any(self._rights_of(request.practitioner, each).may_read for each in request.patients)
+
+        return {member for member, request in silent.items() if await in_thread(may_read_any, request)}
 
     def own_contacts(self, patients: Iterable[bytes]) -> tuple[PhoneContact, ...]:
         """Return the telephone numbers that this hospital has for some patients. This blocks on the disk."""

@@ -352,6 +352,24 @@ async def test_after_a_link_each_exclusion_covers_both_files_until_the_link_ends
     assert await town.reads(town.hiv) == ["ok"]
 
 
+async def test_a_reader_who_is_blocked_in_a_linked_file_is_not_told_its_silent_hospitals(town: Town) -> None:
+    town.chain.enrol(ana := Actor("ana"), "north")
+    town.claim()
+    town.chain.grant(VERA, Provision(effect="permit", practitioners=(ana.key,), purposes=("TREAT",)))
+    town.chain.grant(VERA, Provision(effect="permit", members=("west",), actions=("correct",), purposes=("TREAT",)))
+    await town.add("allergy", patient=VERA.key, at="west")
+    await town.link()
+    del town.nodes["west"]
+    details = town.north.patient_details
+    assert await details.deaths([VERA.key], ana.key) == ([], {"west"})
+
+    town.exclude(Provision(effect="deny", practitioners=(ana.key,)), CLAIMED, "south")
+    await town.south.link_exchange.step()
+
+    assert await details.deaths([VERA.key], ana.key) == ([], set())
+    assert await details.contacts(VERA.key, ana.key) == ([], set())
+
+
 async def test_closing_one_file_stops_the_copying_into_a_linked_one(town: Town) -> None:
     town.claim()
     await town.link()

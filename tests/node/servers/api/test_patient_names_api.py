@@ -619,3 +619,20 @@ async def test_details_name_a_silent_hospital_although_the_name_is_known_here(ho
     assert await seen() == (1, [])
     del hospitals.nodes["north"]
     assert await seen() == (1, ["north"])
+
+
+async def test_details_name_no_silent_hospital_after_an_emergency_has_expired(tmp_path: Path) -> None:
+    hospitals = Hospitals(tmp_path)
+    with closing(hospitals.chain) as chain:
+        async with hospitals.desk("south") as desk:
+            await desk.file("http://south.example/mrn|7", OTTO, name=[{"family": "Weiß"}])
+        chain.do("access.emergency", OpenEmergency(OTTO.key, "OVRER", (), JUSTIFICATION), [BEN], "south")
+        del hospitals.nodes["north"]
+        details = hospitals.nodes["south"].patient_details
+        assert await details.deaths([OTTO.key], BEN.key) == ([], {"north"})
+
+        chain.time_ms += 5 * 3_600_000
+
+        (named,), _ = await details.names_of([OTTO.key], BEN.key)
+        assert named.name == "Weiß"
+        assert await details.deaths([OTTO.key], BEN.key) == ([], set())
