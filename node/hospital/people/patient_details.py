@@ -41,11 +41,8 @@ from node.hospital.people.name_requests import (
 from node.hospital.people.patient_search import PatientSearch
 from node.hospital.people.reader_rights import ReaderRights, RightsLoader
 from node.hospital.vault.errors import VaultError
-from node.ledger.contracts.entries import (
-    CUSTODIANS,
-    PEOPLE,
-    latest_successor_or_self,
-)
+from node.ledger.contracts.entries import CUSTODIANS, PEOPLE
+from node.ledger.contracts.signers import active_members_or_successors
 
 T = TypeVar("T")
 log = logging.getLogger("caretrace.custody")
@@ -84,13 +81,13 @@ class PatientDetails:
         return distinct_matches([*found, *(each for each in others if each.did in treated), *lately.values()]), silent
 
     def _requests(self, who: bytes, patients: Iterable[bytes]) -> dict[str, NameRequest]:
-        """Return a request to each other hospital that has registered one of some patients, or keeps records."""
+        """Return a request to each other current member that has registered one of some patients, or keeps records."""
         state = self._context.state
         wanted = defaultdict[str, list[bytes]](list)
         for did in patients:
             sponsor = PEOPLE.get(state, did)
             names = (*CUSTODIANS.get(state, did), sponsor.member if sponsor else self._context.member)
-            for member in {latest_successor_or_self(name, state) for name in names} - {self._context.member}:
+            for member in {*active_members_or_successors(names, state)} - {self._context.member}:
                 wanted[member].append(did)
         height = self._context.ledger.head.header.height
         return {to: NameRequest(who, height, "", "", tuple(dids)) for to, dids in wanted.items()}

@@ -26,6 +26,7 @@ from node.ledger.contracts.access import is_listing_logged
 from node.servers.api.summary_records import SUMMARY_COUNTS
 from tests.support.api_server import operating, services_of
 from tests.support.break_glass_ledger import JUSTIFICATION
+from tests.support.governance_ledger import vote_out
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.provisions import provision
 from tests.support.signing_clients import By, letting_people_in
@@ -636,3 +637,15 @@ async def test_details_name_no_silent_hospital_after_an_emergency_has_expired(tm
         (named,), _ = await details.names_of([OTTO.key], BEN.key)
         assert named.name == "Weiß"
         assert await details.deaths([OTTO.key], BEN.key) == ([], set())
+
+
+async def test_details_do_not_wait_for_a_hospital_that_has_left_without_a_successor(hospitals: Hospitals) -> None:
+    hospitals.chain.grant(OTTO, provision(practitioners=(BEN.key,), purposes=("TREAT",)))
+    del hospitals.nodes["north"]
+
+    async def unanswered() -> list[str]:
+        return (await hospitals.ask(BEN, "/show", "south", patients=[did(OTTO)], details=True))["unanswered"]
+
+    assert await unanswered() == ["north"]
+    vote_out(hospitals.chain, "north")
+    assert await unanswered() == []
