@@ -60,11 +60,12 @@ def check_name_and_birth_search(ehr: EhrClient, patient: dict[str, Any]) -> EhrS
     if not (day := str(patient.get("birthDate", ""))):
         return EhrSearchCheckResult("Patient?birthdate", None, "this patient has no birth date; try another one")
     try:
-        born, warning, _ = search_ehr_by_birth_date(ehr, day, demographics_of([patient]).name)
+        born, warning, failure = search_ehr_by_birth_date(ehr, day, demographics_of([patient]).name)
     except EhrDownError:
         raise
     except EhrError as error:
         return EhrSearchCheckResult("Patient?birthdate", None, str(error))
+    warning = warning or failure
     if all(each["id"] != patient["id"] for each in born):
         warning = warning or "the search does not find this patient, so an emergency search would not either"
     return EhrSearchCheckResult("Patient?birthdate", len(born), warning or None)

@@ -30,12 +30,13 @@ _AS_UMLAUT = {letters: umlaut for umlaut, letters in _UMLAUTS.items()}
 class BirthDateMatches(NamedTuple):
     """Patient resources with one birth date. ``warning`` says why somebody may be missing.
 
-    If the search ``has_failed``, a repetition may find more. A refusal would only come again.
+    ``failure`` says why a later page has failed, so a repetition may find more. A refusal would only come again. It
+    stays after a search by name has worked, which does not find somebody whose name has changed.
     """
 
     patients: list[dict[str, Any]]
     warning: str
-    has_failed: bool = False
+    failure: str = ""
 
 
 def search_ehr_by_birth_date(ehr: EhrClient, day: str, name: str) -> BirthDateMatches:
@@ -50,6 +51,7 @@ def search_ehr_by_birth_date(ehr: EhrClient, day: str, name: str) -> BirthDateMa
     if "birthdate" in ways:
         result = _search(ehr, query)
         found = result if isinstance(result, EhrSearchResult) else EhrSearchResult({}, str(result))
+    failure = _failure_of(found)
     if found.warning or not found.resources:
         found = _search_by_name(ehr, query, name, found)
     try:
@@ -57,7 +59,11 @@ def search_ehr_by_birth_date(ehr: EhrClient, day: str, name: str) -> BirthDateMa
     except (FhirError, ValueError, RecursionError) as error:
         return BirthDateMatches([], f"a Patient of the EHR cannot be read: {error}")
     born = [each for each in patients if not is_replaced(each) and each.get("birthDate") == day]
-    return BirthDateMatches(born, found.warning, found.has_failed)
+    return BirthDateMatches(born, found.warning, failure or _failure_of(found))
+
+
+def _failure_of(result: EhrSearchResult) -> str:
+    return result.warning if result.has_failed else ""
 
 
 def _search_by_name(ehr: EhrClient, query: str, name: str, before: EhrSearchResult) -> EhrSearchResult:
@@ -74,7 +80,7 @@ def _search_by_name(ehr: EhrClient, query: str, name: str, before: EhrSearchResu
     refusals = {asked[each]: result for each, result in results.items() if not isinstance(result, EhrSearchResult)}
     found = merge_search_results(
         [
-            EhrSearchResult(before.resources, "", before.has_failed),
+            EhrSearchResult(before.resources, ""),
             *(each for each in results.values() if isinstance(each, EhrSearchResult)),
         ]
     )

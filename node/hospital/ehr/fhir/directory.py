@@ -119,17 +119,23 @@ class EhrPatientDirectory:
                         self._keep(each, people)
             if person.birth_date not in parse_birth_dates(person.birth_date, self._today()):
                 return True
-            born, warning, has_failed = search_ehr_by_birth_date(self._ehr, person.birth_date, person.name)
+            born, warning, failure = search_ehr_by_birth_date(self._ehr, person.birth_date, person.name)
         except EhrError as error:
             log.debug("the EHR has not answered a search for another hospital's patient: %s", error.code)
             return False
-        if warning:
+        if failure:
+            # The EHR's own words may name the patient.
+            log.warning(
+                "a later page of the EHR's search by birth date has failed, so another hospital's search for a patient"
+                " stays open; try: caretrace source test"
+            )
+        elif warning:
             log.warning("the EHR's result for another hospital's patient may be incomplete; try: caretrace source test")
         for patient in born:
             if not is_replaced(patient) and grade_match(person, self._index.store.report_of("", patient).real).grade:
                 self._keep(EhrPerson((patient,), self._ehr.base), people)
         # A lasting refusal does not count: the other hospital would withhold her sensitive records for ever.
-        return not has_failed
+        return not failure
 
     def _today(self) -> date:
         return datetime.fromtimestamp(self._context.wall_ms() / 1000, UTC).date()

@@ -8,6 +8,7 @@ import pytest
 
 from node.hospital.ehr import worklist
 from node.hospital.ehr.fhir import directory, sync
+from node.hospital.ehr.fhir.checks import check_name_and_birth_search
 from node.hospital.people.partial_refusals import KEPT_MAX
 from node.hospital.vault.rows import SCHEMA
 from node.settings.config import EhrSettings
@@ -460,6 +461,29 @@ async def test_a_search_by_birth_date_is_a_gap_if_a_later_page_fails_but_not_if_
     north.ehr.intercept = lambda _: None
 
     assert await admit_and_read(south, "second") == ["Penicillin"]
+
+
+@in_region
+async def test_a_failed_page_of_a_search_by_birth_date_stays_a_gap_and_is_reported_although_the_name_search_works(
+    north, south, caplog
+):
+    def answer(path):
+        if "second-page" in path:
+            return outcome(500, "no second page")
+        if "birthdate" in path and "family=" not in path and "name=" not in path:
+            link = {"relation": "next", "url": f"{north.ehr.base}/Patient?second-page"}
+            return 200, {}, {"resourceType": "Bundle", "type": "searchset", "link": [link]}
+        return None
+
+    connect(north, south)
+    north.ehr.intercept = answer
+
+    assert "source.matching" in await admit_and_read(south, "first")
+    assert "a later page of the EHR's search by birth date has failed" in caplog.text
+    patient = next(each for each in north.ehr.resources.values() if each["resourceType"] == "Patient")
+    check = check_name_and_birth_search(north.node.ehr.client, patient)
+    assert check.found == 1
+    assert "the pages after page 1 are missing" in check.problem
 
 
 @in_region

@@ -214,9 +214,9 @@ def test_a_name_is_found_in_any_order_and_spelling(connect, server, vendor, give
 def test_epic_has_nobody_only_if_it_was_asked_with_the_whole_name(connect):
     epic = connect(Epic(), **Epic.settings)
 
-    assert search_ehr_by_birth_date(epic, "1951-02-09", "Nina Niemand") == ([], "", False)
+    assert search_ehr_by_birth_date(epic, "1951-02-09", "Nina Niemand") == ([], "", "")
     assert search_ehr_by_birth_date(epic, "1951-02-09", "Sommer") == (
         [],
         "the EHR requires the given name and the family name",
-        False,
+        "",
     )
