@@ -314,6 +314,7 @@ export default {
   'chart.dispute.open': 'Von Patientenseite bestritten',
   'chart.dispute.declined': 'Von Patientenseite bestritten; Berichtigung abgelehnt',
   'chart.notShared': 'Nicht von der Einwilligung umfasst',
+  'chart.sharedInSome': 'Nur in einem Teil der Akten von einer Einwilligung umfasst',
   'chart.loading': 'Wird geladen',
   'chart.older': '{count} weitere anzeigen',
   'chart.olderAlerts': 'Weitere Dokumente prüfen ({count})',

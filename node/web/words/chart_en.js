@@ -314,6 +314,7 @@ export default {
   'chart.dispute.open': 'Disputed by patient',
   'chart.dispute.declined': 'Disputed by patient; correction declined',
   'chart.notShared': 'Not covered by the consent',
+  'chart.sharedInSome': 'Covered by a consent in only some of the charts',
   'chart.loading': 'Loading',
   'chart.older': 'Show {count} more',
   'chart.olderAlerts': 'Check more documents ({count})',

@@ -294,6 +294,12 @@ test('a section that shows a letter says which other kind the consent does not c
   assert.match(summary.all('[data-section=notes]')[0].wording, /Visits and notes: Not covered by the consent.*Dear colleague/);
 });
 
+test('a section says so if the consents cover it in only some of the matched charts', async () => {
+  const { summary } = await pageOf([order({})], 0, { scope: ['laboratory'], widestScope: ['laboratory', 'medication'] });
+  assert.match(summary.all('[data-section=medicines]')[0].wording, /Covered by a consent in only some of the charts.*Digoxin/);
+  assert.match(summary.textContent, /Implants and devicesNot covered by the consent/);
+});
+
 test('a search counts closed questionnaires apart from older records, and opens them only on request', async () => {
   const score = result({ code: { text: 'Braden scale' } });
   const { page, file } = await openChart([{ hospital: 'North', content: score, paperwork: true }], { unopened: 2 });

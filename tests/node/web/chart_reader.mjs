@@ -16,7 +16,7 @@ const categoryOf = ({ resourceType = '' }) => Object.entries(CATEGORIES).find(([
  * The `silent` hospital hands nothing over, each category has `unopened` more records, and `incomplete` are the node's gaps.
  * `drawPlain` draws a patient's page. `Drawing` is another version of the chart's class.
  */
-export async function openChart(records, { silent, refusal = 'custodian.unreachable', unopened = 0, incomplete, scope, copies, recalls = [], drawPlain, Drawing = Chart } = {}) {
+export async function openChart(records, { silent, refusal = 'custodian.unreachable', unopened = 0, incomplete, scope, widestScope, copies, recalls = [], drawPlain, Drawing = Chart } = {}) {
   const rows = records.map(({ hospital, content, record, category, ...listed }, place) =>
     ({ record: record ?? `r-${place}`, custodian: hospital, category: category ?? categoryOf(content), earlier: [], ...listed }));
   const kinds = [...new Set(rows.map(({ category }) => category))]
@@ -24,7 +24,7 @@ export async function openChart(records, { silent, refusal = 'custodian.unreacha
   const opened = new Map(records.flatMap(({ hospital, content, details }, place) =>
     (hospital === silent ? [] : [[rows[place].record, { content: new TextEncoder().encode(typeof content === 'string' ? content : JSON.stringify(content)), details }]])));
   globalThis.fetch = async (address) => new Response(JSON.stringify({
-    kinds, incomplete, scope, ehr_copies: copies, records: rows.filter(({ category }) => new RegExp(`overview=(summary|${category})`).test(address)).sort((a, b) => a.category.localeCompare(b.category)),
+    kinds, incomplete, scope, widestScope, ehr_copies: copies, records: rows.filter(({ category }) => new RegExp(`overview=(summary|${category})`).test(address)).sort((a, b) => a.category.localeCompare(b.category)),
   }));
   const here = { me: { kind: 'staff', member: 'South' }, names: { hospital: String, hospitals: String, hasPatient: () => false }, hospitals: { member: 'South' }, opened };
   const refuse = () => Promise.reject(Object.assign(new Error(), { code: refusal }));

@@ -75,6 +75,23 @@ test('a patient is sent to the hospital that has her other chart, and not to the
   assert.deepEqual(unsure.incomplete, [{ member: 'north', cause: 'unreachable', types: [] }]);
 });
 
+test('the scope of matched charts is what the consents cover in each of them, in any order', async () => {
+  const { personOverview } = await load('pages/matched_charts.js');
+  async function joined(...overviews) {
+    const charts = overviews.map((overview, place) => ({ patient: `did:key:${place}`, member: 'north', overview: overview && { kinds: [], ...overview } }));
+    globalThis.fetch = async () => Response.json({ charts });
+    const { scope, widestScope } = await personOverview({ kind: 'practitioner', did: BEN, signing, signingPublic: new Uint8Array(32) }, { patient: PIA, overview: 'counts' });
+    return [scope, widestScope];
+  }
+  const [narrow, wide] = [{ scope: ['laboratory'] }, { scope: ['allergy', 'laboratory'] }];
+
+  assert.deepEqual(await joined(narrow, wide), [['laboratory'], ['laboratory', 'allergy']]);
+  assert.deepEqual(await joined(wide, narrow), [['laboratory'], ['allergy', 'laboratory']]);
+  assert.deepEqual(await joined({}, narrow), [['laboratory'], 'all']);
+  assert.deepEqual(await joined(narrow, null), [['laboratory'], ['laboratory']]);
+  assert.deepEqual(await joined({}, {}), [undefined, 'all']);
+});
+
 test('she is warned if a new consent has not reached a chart that the page has promised', async () => {
   const { extendNewConsent } = await load('pages/own_charts.js');
   const here = { me: { kind: 'staff', did: PIA }, patient: PIA };

@@ -123,6 +123,15 @@ export class Contents {
   }
 
   /**
+   * Return the words for a category that is not shared. One of several matched charts may still share it.
+   * @param {string} category
+   */
+  notSharedWords(category) {
+    const { widestScope = [] } = this.file.overview;
+    return words(widestScope === 'all' || widestScope.includes(category) ? 'chart.sharedInSome' : 'chart.notShared');
+  }
+
+  /**
    * Return the hospitals that copy this chart from their EHR without one of some types of alerts, unless a gap says so already.
    * @param {string[]} types
    * @returns {string[]}

@@ -53,7 +53,8 @@ export function gapsOf(contents, { id, isUnknown }) {
   const isEmpty = isUnknown && !reasons.length && !unread && !older && !delayed;
   // Results and notes have several categories, and a consent may cover only the others.
   const isPartlyShared = categories.some((category) => category !== 'genetics' && contents.isShared(category));
-  const notShared = isPartlyShared ? `${words(`kind.${categories[0]}`)}: ${words('chart.notShared')}` : words('chart.notShared');
+  const why = contents.notSharedWords(categories[0]);
+  const notShared = isPartlyShared ? `${words(`kind.${categories[0]}`)}: ${why}` : why;
   return [
     isUnknown && reasons.length && !needsNotice ? html`<p class="note">${words('banner.none')}</p>` : omitted,
     needsNotice ? html`<p class=${id === 'allergies' ? 'lack' : 'note'}>${words(`chart.lacks.${id}`, { why: reasons.join('; ') })}</p>` : omitted,
@@ -84,7 +85,7 @@ export function absenceOf(contents, category) {
   const isClosed = contents.unopened(category) > contents.paperwork(category);
   if (isClosed && contents.phase !== 'loaded') return olderOf(contents, { older: 1, categories: [] });
   const absence = isClosed || contents.gaps.length ? 'banner.none' : 'banner.unknown';
-  return html`<p class="note">${words(contents.isShared(category) ? absence : 'chart.notShared')}</p>`;
+  return html`<p class="note">${contents.isShared(category) ? words(absence) : contents.notSharedWords(category)}</p>`;
 }
 
 /**

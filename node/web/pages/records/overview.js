@@ -80,8 +80,8 @@ function doubtsOf(contents, { implants }, { id, lines }) {
  * @param {Section} section
  */
 function absenceOf(contents, { id, lines }) {
-  const { isShared, older, reasons } = contents.lacks(id);
-  if (!isShared) return words('chart.notShared');
+  const { isShared, categories, older, reasons } = contents.lacks(id);
+  if (!isShared) return contents.notSharedWords(categories[0]);
   if (older && contents.phase !== 'loaded') return words(contents.phase === 'loading' ? 'chart.loading' : 'banner.notOpened');
   if (!ALWAYS_SHOWN.includes(id)) return '';
   return lines.find(({ isDenial }) => isDenial)?.title ?? words(older || reasons.length ? 'banner.none' : 'chart.unknown');
