@@ -844,7 +844,7 @@ def _folded_disclosures(listed: list[_Disclosure]) -> Iterator[_Disclosure]:
     """
     groups: dict[tuple[object, ...], list[_Disclosure]] = {}
     for each in listed:
-        same = each.requester, each.member, each.custodian, each.purpose_code, each.possible
+        same = each.requester, each.member, each.custodian, each.purpose_code, each.possible, each.excluded
         groups.setdefault(same, []).append(each)
     for first, *rest in groups.values():
         whole = [first, *rest]

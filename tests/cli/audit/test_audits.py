@@ -205,6 +205,21 @@ def test_an_unjustified_emergency_was_no_treatment(network: Operated) -> None:
     assert ("unjustified", "review", "") in irregular
 
 
+def test_an_unjustified_emergency_is_not_folded_into_an_exempt_one(network: Operated) -> None:
+    ids = tell(network)
+    network.ask("access", "review", ids["case"], "--verdict", "justified", "--node", "north")
+    as_ben = ("--as", "ben", "--node", "south")
+    opening = ("access", "emergency", "--patient", "pia", "--reason", "OVRER", "--words", "unconscious again")
+    case = network.ask(*opening, *as_ben)["case"]
+    network.ask("record", "get", ids["record"], "--case", case, "--out", str(network.folder / "again.json"), *as_ben)
+    network.ask("access", "review", case, "--verdict", "unjustified", "--node", "north")
+
+    folded = network.ask("audit", "disclosures", "pia", "--all", "--fold")["disclosures"]
+
+    emergencies = [(each["excluded"], each["count"]) for each in folded if each["purpose_code"] == "ETREAT"]
+    assert emergencies == [("care", 1), (None, 1)]
+
+
 def test_a_copy_that_another_hospital_holds_is_accounted_for(network: Operated) -> None:
     record = tell(network)["record"]
     sharing = provision(members=("south",), actions=("share",), purposes=("TREAT",))
