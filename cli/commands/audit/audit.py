@@ -685,7 +685,7 @@ def list_disclosures(
 
     Each line has the date, the recipient, the records and the purpose. Exempt disclosures (for treatment, payment and
     operations, to the patient, or within the hospital) are counted by reason, and listed with --all. Unjustified
-    emergencies and copies at other hospitals are always listed.
+    emergencies of other hospitals, and their copies, are not exempt as treatment.
     """
     if by is not None:
         _address(session, by)  # For an unknown member the list would be empty, as if it had disclosed nothing.
