@@ -13,7 +13,7 @@ entry, and None if she does not take part now (``caretrace.clinical.encrypted_ex
 3. The roll is fetched again. Who has left is dropped. If somebody's entry has changed, the export fails.
 4. The chunks are decrypted, and ``study_tables`` writes the patients who meet the study's criteria.
 
-An export is refused if fewer than ``study_count_min`` patients take part at its beginning, or meet the criteria.
+An export is refused if fewer than ``study_count_min`` patients take part, also at its end, or meet the criteria.
 """
 
 import fcntl
@@ -282,7 +282,7 @@ def _fetch(
     first = plan.lines
     # The node has counted already, but only a patient's hospital knows of exclusions in their other charts.
     if len(first) < least:
-        raise CareTraceError("study.too_few", f"fewer than {least} patients take part", hint=hint_for("study.too_few"))
+        raise _too_few(least)
     data.begin(newest.version)
     if not is_continued:
         _begin(folder, plan.run)
@@ -293,6 +293,9 @@ def _fetch(
     last = {name: time_ms for name, time_ms in roll.items() if name in first and time_ms is not None}
     if not last.items() <= first.items():
         raise _changed("a participant has changed their choices, or another export has begun,")
+    if len(last) < least:
+        parts.remove()
+        raise _too_few(least)
     about = {
         "version": newest.version,
         "plan": msgspec.structs.asdict(newest.plan or PLAIN_PLAN),
@@ -396,6 +399,10 @@ def _format_missing_withdrawals(manifest: Json) -> Iterator[str]:
         yield f"{lacks.format(each['member'])}: {_WHY_UNLISTED[each['cause']]}. {_EARLIER_FOLDERS}."
     for name in manifest["not_cleaned"]:
         yield f"Not cleaned: {name} was changed, and not each row names its patient. Remove those of withdrawn.csv."
+
+
+def _too_few(least: int) -> CareTraceError:
+    return CareTraceError("study.too_few", f"fewer than {least} patients take part", hint=hint_for("study.too_few"))
 
 
 def _changed(what: str = "a participant has changed their choices") -> CareTraceError:

@@ -326,6 +326,22 @@ def test_a_rule_that_is_set_again_during_an_export_is_no_withdrawal(own, monkeyp
     assert (own.export()["patients"], own.rows("withdrawn")) == (6, [])
 
 
+def test_withdrawals_during_an_export_that_leave_fewer_than_five_give_no_file(own, monkeypatch):
+    own.begin()
+    fetch = study_export._ExportClient.fetch
+    leaving = list(own.patients[4:])
+
+    def meanwhile(members, member, form, *given, **place):
+        while leaving and form is study_export.ExportChunk:
+            own.choose(leaving.pop(), own.study)
+        return fetch(members, member, form, *given, **place)
+
+    monkeypatch.setattr(study_export._ExportClient, "fetch", meanwhile)
+
+    assert own.export(exit_code=4)["code"] == "study.too_few"
+    assert [each.name for each in own.out.rglob("*") if each.is_file()] == [".export.json"]
+
+
 def test_no_table_changes_while_a_hospital_is_down(shared, monkeypatch):
     shared.begin().export()
     before = shared.files()
