@@ -544,6 +544,9 @@ def resolve_quarantine(session: Session, quarantine_id: str, finding: str) -> Co
     )
 
 
+_LIST_RECALLED = "caretrace product implants --recalled"
+
+
 @click.command(
     "implant",
     cls=CliCommand,
@@ -577,9 +580,15 @@ def record_implant(session: Session, pack: PackIdentifier, who: str, **options: 
         recorded = replace(recorded, note="\n".join(filter(None, (recorded.note, unnamed))))
     if not (options["unverified"] or options["past"] or options["instead_of"]):
         return recorded
-    found, _ = call_operation(session, operations.IMPLANTS, operations.ImplantsQuestion(patient=patient, recalled=True))
+    question = operations.ImplantsQuestion(patient=patient, recalled=True)
+    try:
+        found, _ = call_operation(session, operations.IMPLANTS, question)
+    except CareTraceError as error:
+        # The implant is recorded, and an error now would have it recorded twice.
+        note = f"unknown whether this patient has a recalled implant ({error.code}): {_LIST_RECALLED}"
+        return replace(recorded, note="\n".join(filter(None, (recorded.note, note))))
     lots = ", ".join(sorted({each.lot for each in found.implants}))
-    note = f"this patient has a recalled implant, of lot {lots}: caretrace product implants --recalled" if lots else ""
+    note = f"this patient has a recalled implant, of lot {lots}: {_LIST_RECALLED}" if lots else ""
     return replace(
         recorded,
         fields=recorded.fields | {"has_recalled_implant": bool(lots)},

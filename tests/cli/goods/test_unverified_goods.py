@@ -3,8 +3,10 @@
 import pytest
 import trio
 
-from caretrace.client.errors import Exit
+from caretrace.client.errors import CareTraceError, Exit
+from caretrace.client.http import NodeClient
 from caretrace.keys.did import encode_did, parse_did
+from caretrace.operations.product import IMPLANTS
 from caretrace.protocol.consent import Exclude
 from caretrace.protocol.members import AssignPrefix
 from node.formats.fhir.patient_matching import Demographics
@@ -91,6 +93,23 @@ def test_a_recall_is_counted_before_anybody_is_told_and_can_be_undone_and_entere
         product(network, f"undo-recall {counted['recall']}")
         assert notices(network) == [("recall-undone", "Valsartan", LOT)]
     product(network, f"dispense {TO_PIA} --serial 2")
+
+
+def test_a_recorded_implant_is_no_failure_if_the_node_then_cannot_list_recalls(network, monkeypatch):
+    get = NodeClient.get
+
+    def failing(node, path, *given, **query):
+        if path == IMPLANTS.path() and query.get("recalled"):
+            raise CareTraceError("node.timeout", "no answer", exit_code=Exit.UNREACHABLE)
+        return get(node, path, *given, **query)
+
+    monkeypatch.setattr(NodeClient, "get", failing)
+
+    done = network.run(*f"product implant {TO_PIA} --serial 1 --node north".split())
+
+    assert done.exit_code == 0
+    assert "unknown whether this patient has a recalled implant" in done.stderr
+    assert len(product(network, f"implants --patient {DID}")["implants"]) == 1
 
 
 def test_a_recalled_implant_is_recorded_only_as_past_and_is_followed_with_a_consent_and_taken_out(network):
