@@ -246,8 +246,7 @@ def choose_hospital(session: Session, who: str | None, signer: str | None, late_
         "passkeys work only on the old hospital's pages; sign in at the new one with the recovery code, and add one",
         "the old hospital sends e-mails until you turn them off there; for the new one: caretrace mail on",
     ]
-    if _has_encrypted_rule(session, patient):
-        notes.append("the new hospital cannot decrypt the research rule; set it again: caretrace consent research set")
+    notes += _research_rule_notes(session, patient)
     if all(each.name != before for each in current_members(session)):
         notes += [f"{before} has left the network, and adds no more records"] if late_results else []
     elif late_results:
@@ -278,13 +277,16 @@ def _adding(member: str, until_s: int) -> Provision:
     )
 
 
-def _has_encrypted_rule(session: Session, patient: str) -> bool:
+def _research_rule_notes(session: Session, patient: str) -> list[str]:
+    advice = "set it again: caretrace consent research set"
     try:
-        return bool(call_operation(session, RESEARCH, OfPerson(patient))[0].sealed)
+        is_encrypted = call_operation(session, RESEARCH, OfPerson(patient))[0].sealed
     except CareTraceError as error:
-        if error.code != "http.not_yours":  # A delegate for consents may not see the rule.
-            raise
-        return False
+        if error.code == "http.not_yours":  # A delegate for consents may not see the rule.
+            return []
+        # The patient has moved, so an error here must not look as if she had not.
+        return [f"the node cannot show research rules ({error.code}); if the patient has a research rule, {advice}"]
+    return [f"the new hospital cannot decrypt the research rule; {advice}"] if is_encrypted else []
 
 
 # --- Delegates --------------------------------------------------------------------------------------------------------

@@ -5,6 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from caretrace.client.errors import CareTraceError, Exit
+from caretrace.client.http import NodeClient
 from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.codec import parse_typed_id
 from caretrace.protocol.record import RegisterRecord
@@ -53,6 +55,26 @@ def test_a_patient_whose_hospital_has_left_chooses_another_and_reads_again(netwo
     trail = network.ask("audit", "patient", "wim", "--node", "north")["entries"]
     hospitals = {line["action"]: line["member"] for line in trail}
     assert (hospitals["grant"], hospitals["choose-hospital"]) == ("south", "north")
+
+
+def test_a_move_is_completed_if_the_node_then_cannot_show_the_research_rule(
+    network: Operated, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    register(network, "pia", "south")
+    get = NodeClient.get
+
+    def failing(node, path, *given, **query):
+        if "research" in path:
+            raise CareTraceError("node.timeout", "no answer", exit_code=Exit.UNREACHABLE)
+        return get(node, path, *given, **query)
+
+    monkeypatch.setattr(NodeClient, "get", failing)
+
+    moved = network.run("patient", "choose-hospital", "--as", "pia", "--late-results", "--node", "north")
+
+    assert moved.exit_code == 0
+    assert "if the patient has a research rule, set it again" in moved.stderr
+    add(network, "pia", "south")
 
 
 def test_a_patient_and_a_physician_move_and_the_trail_is_still_proved(network: Operated) -> None:
