@@ -406,9 +406,10 @@ def verify_backup_folder(
             words = f"Only the keys of the records were checked where their ciphertext is in {opened.vault}."
     if bad.keys() & set(backups.blobs()):
         # A new backup compares only lengths, so it would not replace a damaged file.
-        words = (
+        repair = (
             f"Remove damaged files from {folder / 'vault'}; the next backup copies them again, if the node has them."
         )
+        words = "\n".join(filter(None, (words, repair)))
     fields["ledger_height"], bad_segments, advice = _verify_ledger_archive(backups, identities)
     bad = bad | bad_segments
     words = "\n".join(filter(None, (words, advice)))

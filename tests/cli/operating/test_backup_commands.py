@@ -4,6 +4,7 @@ import errno
 import json
 import os
 import shutil
+import socket
 import stat
 from base64 import b64decode
 from pathlib import Path
@@ -235,6 +236,29 @@ def test_a_damaged_file_of_a_backup_is_copied_again_once_it_is_removed_as_advise
     assert "Remove damaged files from b/vault" in told.stdout
     assert again["copied"] == 1
     assert caretrace("backup", "verify", "b", folder=place).returncode == 0
+
+
+def test_advice_about_damage_does_not_hide_that_a_bucket_was_not_checked(place: Path) -> None:
+    create = ("backup", "create", "b", "--to", cheap_key(place), "--home", "north", "--json")
+    blob, file = Vault(PrivateFolder(place / "north" / "vault")).begin()
+    with file:
+        file.write(b"a record")
+        file.keep()
+    answer_of(caretrace(*create, folder=place))
+    settings = place / "north" / "config.toml"
+    pause(1)  # Each backup is named by its second.
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        endpoint = f"http://127.0.0.1:{unused.getsockname()[1]}"
+        settings.write_text(f'{settings.read_text()}\n[vault]\nurl = "s3://records"\nendpoint = "{endpoint}"\n')
+        answer_of(caretrace(*create, folder=place))
+    copy = place / "b" / "vault" / blob.hex()
+    copy.write_bytes(flipped(-1)(copy.read_bytes()))
+
+    told = caretrace("backup", "verify", "b", "--key", "backup.key", *SEALED, folder=place)
+
+    assert "Remove damaged files from b/vault" in told.stdout
+    assert "Only the keys of the records were checked" in told.stdout
 
 
 def test_keeping_backups_until_a_future_day_removes_none(place: Path) -> None:
