@@ -35,6 +35,34 @@ def test_no_socket_means_not_reachable_and_says_what_to_do(tmp_path: Path) -> No
     assert "caretrace start" in str(error.hint)
 
 
+def test_the_next_key_is_still_tried_after_another_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    answers = [
+        answering("404 Not Found", b'{"code": "tx.not_committed"}'),
+        answering("401 Unauthorized", b'{"code": "signature.unknown_key"}'),
+        answering("200 OK", b'{"height": 7}'),
+    ]
+    old_key = (b"old", b"seed")
+    next_key = (b"next", b"seed")
+    signers = []
+
+    def connect(_address, request_key, timeout_s):
+        signers.append(request_key())
+        return node_at(tmp_path / "s")._connection(timeout_s)
+
+    monkeypatch.setattr(http, "_SignedConnection", connect)
+    address = http.NodeUrl("http://127.0.0.1", "127.0.0.1", None, "")
+    node = http.RemoteNodeClient(address, lambda: old_key, lambda: next_key, PATIENCE_S)
+
+    def in_turn(connection: socket.socket) -> None:
+        answers.pop(0)(connection)
+
+    with raw_server(tmp_path / "s", in_turn):
+        assert error_of(lambda: node.get("/", Json)).code == "tx.not_committed"
+        assert node.get("/", Json) == {"height": 7}
+
+    assert signers == [old_key, old_key, next_key]
+
+
 def test_a_socket_that_a_dead_node_left_behind_means_not_reachable(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind(str(tmp_path / "node.sock"))
