@@ -160,6 +160,8 @@ def _append(node: NodeClient, path: str, file: IO[bytes], progress: ProgressMete
     """Append the data of one response to the file; return whether the file is complete."""
     have = file.seek(0, os.SEEK_END)
     with node.get_range(path, have) as rest:
+        if rest.start and not have:
+            raise CareTraceError("node.bad_answer", f"{node.name} does not send the beginning of the record")
         if rest.start != have:
             # The node's data does not continue the data here, so start from the beginning.
             have = file.seek(0)

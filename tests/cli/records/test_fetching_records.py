@@ -112,6 +112,18 @@ def test_a_node_that_begins_anew_is_followed(tmp_path: Path, left: bytes) -> Non
     assert fetched(tmp_path, from_the_beginning) == CIPHERTEXT
 
 
+def test_a_node_that_does_not_give_the_beginning_is_not_asked_again(tmp_path: Path) -> None:
+    only_the_end = answering("206 X", b"12345", "application/octet-stream", "Content-Range: bytes 5-9/10")
+    answers = [only_the_end, answering("403 Forbidden", b'{"code": "consent.denied"}')]
+
+    def in_turn(connection: socket.socket) -> None:
+        answers.pop(0)(connection)
+
+    error = refusal(lambda: fetched(tmp_path, in_turn))
+
+    assert error.code == "node.bad_answer"
+
+
 def test_who_is_refused_keeps_nothing_and_whose_permit_ended_keeps_all(tmp_path: Path) -> None:
     kept = tmp_path / f".{RECORD}.sealed"
     left = []
