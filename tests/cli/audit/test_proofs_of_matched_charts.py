@@ -110,6 +110,16 @@ def test_a_consent_names_the_charts_that_it_does_not_cover(charts: Charts) -> No
     assert "does not cover your other chart at south" in granted.stderr
 
 
+def test_a_consent_through_the_library_names_the_charts_that_it_does_not_cover(
+    charts: Charts, caplog: pytest.LogCaptureFixture
+) -> None:
+    folder = charts.desk.network.folder
+    with Client(folder / "north", folder / "wallet", signer="pia") as pia:
+        pia.consents.grant(to="ben", purposes="TREAT")
+
+    assert "does not cover your other chart at south" in caplog.text
+
+
 def test_with_the_whole_ledger_every_chart_is_proved(charts: Charts) -> None:
     proved = charts.desk("audit patient pia --prove --whole-ledger")
 
