@@ -10,7 +10,8 @@ _TAGS = {
     "fhir": r".*/fhir\b.*",
     "members": r"\w+ /v1/(hospitals|staff|members|proposals)\b.*",
     "people": r"\w+ /v1/(recovery|key-box|practitioners|people|patient-names|patient-files)\b.*",
-    "records": r"\w+ /v1/([\w-]*records?|erasures|corrections|patient-numbers|labels?|accesses|vault|source)\b.*",
+    "records": r"\w+ /v1/([\w-]*records?|charts|erasures|corrections|patient-numbers|labels?|accesses)\b.*"
+    r"|\w+ /v1/(vault|source)\b.*",
     "consents": r"\w+ /v1/(consents|care-teams|requests|treatments)\b.*",
     "emergencies": r"\w+ /v1/(cases|refused-emergencies)\b.*",
     "research": r"\w+ /v1/(studies|research|ethics-boards)\b.*",
