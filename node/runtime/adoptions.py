@@ -50,6 +50,7 @@ from node.hospital.mail.mailer import Mailer, MailStore
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Worker
+from node.hospital.people import given_names  # noqa: F401  It only declares a table.
 from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.key_backups import KeyBackupService, WrappedKeyBackupStore
 from node.hospital.people.mrn_index import MrnIndex

@@ -175,7 +175,8 @@ async def test_before_the_vote_the_read_goes_on_and_the_officer_gets_a_case_and_
         assert await ward.reads(client, sub="again") == ["pia", "pat"]
         assert await ward.reasons() == [["fhir-user", "name"]]
 
-        at_ms = (chain.time_ms // 60_000 + 1) * 60_000
+        # The next minute may begin during the vote.
+        at_ms = (chain.time_ms // 60_000 + 2) * 60_000
         vote_for(chain, Upgrade(8, at_ms))
         chain.time_ms = at_ms
         chain.order()
