@@ -91,6 +91,8 @@ def share(phone, *choices):
             phone.press("[name=what][value='']")
         else:
             phone.press("#grant :is(.choice, button)", label)
+        if label == "Only some kinds":  # The kinds of her present consent are ticked.
+            phone.run("document.querySelectorAll('[name=kinds]:checked').forEach((box) => box.click())")
     said.append(phone.see("main"))
     check(phone)
     phone.press("#next")
