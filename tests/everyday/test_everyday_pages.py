@@ -158,7 +158,7 @@ def test_each_choice_gives_what_its_sentence_says_whatever_she_chose_before(pilo
 
 
 def test_the_specialist_has_one_line_for_her_and_she_sees_which_letter_was_read(pilot, phone):
-    share(phone)
+    share(phone, "Everything except genetic results")
     assert "letter" in read_by_specialist(pilot)
     phone.press("nav a", "Home")
     phone.see("#checked.passed")
