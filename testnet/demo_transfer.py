@@ -11,7 +11,7 @@ import tomlkit
 
 from node.settings.home import Home
 from testnet.actors import NetworkActors, Persona
-from testnet.cluster import Cluster, ClusterNode, choose_ports, stop_node
+from testnet.cluster import Cluster, ClusterNode, catch_up, choose_ports, stop_node
 from testnet.demo_runner import DemoRunner, expect
 
 _NATIONAL = "2.999.9"
@@ -64,6 +64,7 @@ def vote_for_treatment_based_access(runner: DemoRunner, cluster: Cluster) -> Non
     proposer, *voters = cluster.places[: 2 * len(cluster.places) // 3 + 1]
     proposal = runner.run("members", "propose", "treatment-ground", *signed_by(proposer))["proposal"]
     for place in voters:
+        catch_up(cluster, place)  # A node that has just restarted may not have the proposal yet.
         runner.run("members", "vote", proposal, *signed_by(place))
     runner.tick("The hospitals vote that an admission lets a hospital's clinicians read.")
 
