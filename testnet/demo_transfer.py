@@ -11,8 +11,9 @@ import tomlkit
 
 from node.settings.home import Home
 from testnet.actors import NetworkActors, Persona
-from testnet.cluster import Cluster, ClusterNode, catch_up, choose_ports, stop_node
+from testnet.cluster import Cluster, ClusterNode, choose_ports, stop_node
 from testnet.demo_runner import DemoRunner, expect
+from testnet.votes import vote_for
 
 _NATIONAL = "2.999.9"
 _PHYSICIAN = Persona("ward-physician", "Ward physician", "physician", -1)
@@ -57,15 +58,7 @@ def run_patient_transfer_demo(actors: NetworkActors) -> None:
 
 def vote_for_treatment_based_access(runner: DemoRunner, cluster: Cluster) -> None:
     """Have the members vote that a declared treatment permits reads."""
-
-    def signed_by(place: ClusterNode) -> tuple[str, ...]:
-        return "--key", str(cluster.folder / "cold" / f"{place.name}-organisation.key"), "--node", place.name
-
-    proposer, *voters = cluster.places[: 2 * len(cluster.places) // 3 + 1]
-    proposal = runner.run("members", "propose", "treatment-ground", *signed_by(proposer))["proposal"]
-    for place in voters:
-        catch_up(cluster, place)  # A node that has just restarted may not have the proposal yet.
-        runner.run("members", "vote", proposal, *signed_by(place))
+    vote_for(cluster, ("treatment-ground",), lambda proposal: proposal.change.kind == "treatment_ground", runner)
     runner.tick("The hospitals vote that an admission lets a hospital's clinicians read.")
 
 

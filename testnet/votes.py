@@ -10,13 +10,18 @@ from testnet.demo_runner import DemoRunner
 _TIMEOUT_S = 30.0
 
 
-def vote_for(cluster: Cluster, change: tuple[str, ...], is_this_change: Callable[[Proposal], bool]) -> None:
+def vote_for(
+    cluster: Cluster,
+    change: tuple[str, ...],
+    is_this_change: Callable[[Proposal], bool],
+    runner: DemoRunner | None = None,
+) -> None:
     """Have a change accepted, unless it was before. ``change`` has the arguments of ``members propose``.
 
     Raises:
         CareTraceError: a command was refused, or too few members run.
     """
-    runner = DemoRunner(cluster.folder)
+    runner = runner or DemoRunner(cluster.folder)
     voters = [node for node in cluster.nodes if node.pid is not None and node.organisation_key_file.exists()]
     for voter in voters:
         catch_up(cluster, voter)
