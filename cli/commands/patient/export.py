@@ -480,7 +480,7 @@ def _export(
     fields |= {"linked": [each.fields for each in linked]} if linked else {}
     fields |= gap_json_fields(gaps, [], is_withheld=exporter.is_withheld)
     return CommandResult(fields, format_fields(shown.items()), "\n".join(notes), exit_code=code).with_sentence(
-        f"Wrote the patient's file to {written}.",
+        f"Wrote the patient's chart to {written}.",
         format_count(len(records) - len(missing), "record"),
         f"without {erased:,} that the patient asked to erase" if erased else "",
         f"{len(missing) - erased:,} could not be fetched" if len(missing) > erased else "",
