@@ -159,8 +159,12 @@ class RunningNetwork:
             # After a crash its old socket stands there, where nobody listens, until it makes a new one.
             return False
 
-    def is_level(self, *names: str) -> bool:
-        """Whether nodes (all, if none is named) stand at one height and state, with nothing waiting."""
+    def is_level(self, *names: str, may_wait: bool = False) -> bool:
+        """Whether nodes (all, if none is named) stand at one height and state.
+
+        Unless ``may_wait``, no transaction waits for a block. Without a quorum one may wait for good, because each node
+        checkpoints its access log by itself.
+        """
         try:
             statuses = [self.status(name) for name in names or self.names]
         except CareTraceError as error:
@@ -168,7 +172,7 @@ class RunningNetwork:
                 raise
             return False  # A node that heals its ledger has no socket for a moment.
         points = {(status["height"], status["block_hash"], status["state_root"]) for status in statuses}
-        return len(points) == 1 and not any(status["mempool"] for status in statuses)
+        return len(points) == 1 and (may_wait or not any(status["mempool"] for status in statuses))
 
     def settle(self) -> None:
         """Wait until every node that runs has all blocks that any of them has now."""

@@ -73,7 +73,7 @@ class Operators:
 
     def reopen(self, lost, signers):
         """Return the warnings of the last signer."""
-        until(self.network.is_level)
+        until(lambda: self.network.is_level(may_wait=True))
         drafted = self.draft(signers[0], lost)
         assert drafted.returncode == 0, drafted.stdout
         for name in signers:
