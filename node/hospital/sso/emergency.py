@@ -6,6 +6,10 @@ which the physician reads to that colleague. The colleague *vouches*, and the ph
 ``case`` is an emergency's id, and ``words`` are its justification.
 """
 
+from weakref import WeakValueDictionary
+
+import trio
+
 from caretrace.answers.status import MAY_YET_OPEN
 from caretrace.keys.encryption import SealError, Words, seal_words
 from caretrace.protocol.block import Outcome
@@ -59,6 +63,7 @@ class BreakGlassService:
         self._sender = sender
         self._journal = journal
         self._opening: dict[tuple[bytes, bytes], SentTransaction] = {}
+        self._sending = WeakValueDictionary[tuple[bytes, bytes], trio.Lock]()
 
     def active_emergencies(self, did: bytes, patient: bytes) -> list[tuple[bytes, EmergencyEntry]]:
         """Return a person's emergencies that now permit reading a patient's records, newest first."""
@@ -87,16 +92,16 @@ class BreakGlassService:
         self._require_fresh(user)
         did = parse_did_field(request.patient, "patient")
         # Each emergency must be reviewed, so a client that asks twice opens only one.
-        await self._sender.wait_if_pending(self._opening.get((user.did, did)), MAY_YET_OPEN)
-        for case, entry in self.active_emergencies(user.did, did):
-            # One whose review is already due is not reused.
-            if self._services.wall_ms() < entry.review_by_ms:
-                return Emergency(case=IdKind.CASE.id(case), until_s=entry.until_ms // 1000)
-        login = await in_thread(self._journal.record_login, user.login, self._services.wall_ms() // 1000)
-        payload = OpenEmergencyByLogin(
-            did, request.reason, (), self._encrypt_justification(user, did, request.words), login
-        )
-        self._opening[user.did, did] = sent = await self._sender.send(payload, [user.keys.signing])
+        async with self._sending.setdefault((user.did, did), trio.Lock()):
+            await self._sender.wait_if_pending(self._opening.get((user.did, did)), MAY_YET_OPEN)
+            for case, entry in self.active_emergencies(user.did, did):
+                # One whose review is already due is not reused.
+                if self._services.wall_ms() < entry.review_by_ms:
+                    return Emergency(case=IdKind.CASE.id(case), until_s=entry.until_ms // 1000)
+            login = await in_thread(self._journal.record_login, user.login, self._services.wall_ms() // 1000)
+            justification = self._encrypt_justification(user, did, request.words)
+            payload = OpenEmergencyByLogin(did, request.reason, (), justification, login)
+            self._opening[user.did, did] = sent = await self._sender.send(payload, [user.keys.signing])
         outcome = await self._sender.wait(sent, MAY_YET_OPEN)
         self._opening.pop((user.did, did), None)
         if outcome.code == "emergency.second_needed":

@@ -1,6 +1,7 @@
 """The token socket on a real ledger: what people and programs can do there, and for which reasons they are refused."""
 
 import time
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -17,6 +18,7 @@ from caretrace.protocol.consent import Exclude, Provision
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.people import ReinstatePractitioner, RevokePractitioner
 from node.hospital.access_log.login_journal import find_login_proof
+from node.hospital.member.batching import run_both
 from node.hospital.member.transaction_outbox import TransactionOutbox
 from node.hospital.sso import users
 from node.hospital.sso.schemas import (
@@ -673,6 +675,23 @@ async def test_who_asks_again_because_no_answer_came_gets_one_permit_and_one_eme
     assert (len(found.permits), emergency.status_code) == (2, 201)
     assert chain.kept.head.header.height == height + 1
     assert len(chain.kept.block(height + 1).envelopes) == 2
+
+
+async def test_a_double_click_opens_one_emergency(hospital: Hospital, monkeypatch: pytest.MonkeyPatch) -> None:
+    send = users.UserTransactionSender.send
+
+    async def send_slowly(*arguments):
+        await trio.sleep(0.1)
+        return await send(*arguments)
+
+    monkeypatch.setattr(users.UserTransactionSender, "send", send_slowly)
+    wanted = {"patient": encode_did(PIA.key), "reason": "OVRER", "words": "found unconscious"}
+    async with hospital.client() as client:
+        await client.post(ENROLMENT, headers=hospital.as_("ito"))
+        click = partial(client.post, EMERGENCIES, json=wanted, headers=hospital.as_("ito"))
+        first, second = await run_both(click, click)
+
+    assert first.json()["case"] == second.json()["case"]
 
 
 async def test_a_provider_that_is_gone_keeps_people_out_and_programs_working(hospital: Hospital) -> None:
