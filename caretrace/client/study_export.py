@@ -8,7 +8,7 @@ A study knows each patient by a *pseudonym*. Her own hospital writes the entry o
 code calls it a "line", and identifies it by its time. The *roll* has that time for each pseudonym: 0 if she needs a new
 entry, and None if she does not take part now (``caretrace.clinical.encrypted_extracts``).
 
-1. The researcher asks on the ledger, and the hospitals write their patients' entries.
+1. Once the ledger has enrolled everybody, the researcher asks there, and the hospitals write their patients' entries.
 2. Each custodian sends its extracts in *chunks* ("parts"), in the order of the pseudonyms.
 3. The roll is fetched again. Who has left is dropped. If somebody's entry has changed, the export fails.
 4. The chunks are decrypted, and ``study_tables`` writes the patients who meet the study's criteria.
@@ -30,18 +30,20 @@ from heapq import merge
 from itertools import chain, groupby, islice
 from pathlib import Path
 from secrets import token_bytes
+from time import sleep
 from typing import NamedTuple, TypeVar
 
 import msgspec
 
 from caretrace.answers.gaps import RecordGap
-from caretrace.answers.study import ExportHospitals, SealedExportStep
+from caretrace.answers.study import ExportHospitals, SealedExportStep, Study
 from caretrace.client.errors import CareTraceError, Exit, hint_for
 from caretrace.client.feedback import Feedback
 from caretrace.client.fetching import retry_on_transient_errors
 from caretrace.client.http import Json, from_hex
 from caretrace.client.lookup import call_operation
 from caretrace.client.proven_state import fetch_proven_service_key, reporting_decryption_errors
+from caretrace.client.record_lists import POLL_S
 from caretrace.client.sending import require_protocol
 from caretrace.client.session import Session
 from caretrace.client.study_tables import Participants, StudyExportFolder
@@ -270,7 +272,7 @@ def export_study_dataset(session: Session, key: Key, study: str, out: Path, *, o
 def _fetch(
     session: Session, key: Key, secrets: Mapping[str, bytes], members: _ExportClient, data: StudyExportFolder
 ) -> Json:
-    newest, _ = call_operation(session, STUDY, OneStudy(data.study))
+    newest = _enrolled_study(session, data.study)
     data.require_version(newest.version, newest.consents_from or newest.version)
     folder = data.work_folder / "parts"
     least = session.genesis.parameters.study_count_min
@@ -317,6 +319,27 @@ def _fetch(
     if is_continued:
         session.feedback.note(f"this has continued the export of {began}. For newer records, export again")
     return fields | {"parts": dict(parts.counts)}
+
+
+def _enrolled_study(session: Session, study: str) -> Study:
+    """Return a study once the ledger has enrolled its participants, which takes some blocks after an approval.
+
+    Raises:
+        CareTraceError: the enrolment has not advanced within the session's timeout.
+    """
+    found, _ = call_operation(session, STUDY, OneStudy(study))
+    if found.enrolling:
+        session.feedback.note("waiting until the ledger has enrolled the participants")
+    deadline = time.monotonic() + session.timeout_s
+    while progress := found.enrolling:
+        if time.monotonic() > deadline:
+            detail = "the ledger is still enrolling the participants, so an export would lack some"
+            raise CareTraceError("study.export_changed", detail, hint=hint_for("study.export_changed"))
+        sleep(POLL_S)
+        found, _ = call_operation(session, STUDY, OneStudy(study))
+        if found.enrolling != progress:
+            deadline = time.monotonic() + session.timeout_s
+    return found
 
 
 def _requested(

@@ -107,13 +107,21 @@ class Studies:
 
     def approved(self, more: str = "") -> str:
         """Register and approve a study of laboratory results, and enrol the patients with public rules."""
+        study = self.just_approved(more)
+        self.enrol()
+        return study
+
+    def just_approved(self, more: str = "") -> str:
         study = self.do(self.registering(more))["study"]
         self.do(
             f"study approve {study} --protocol {self.protocol} {'--with-names' * ('--with-names' in more)}", "board"
         )
+        return study
+
+    def enrol(self) -> None:
+        """Send the transactions that real nodes send by themselves after an approval."""
         while work := ENROLLING.get(self.chain.kept.state).work:
             self.chain.do("study.enrol", EnrolPortion(work[0].study, work[0].page), [service("west")], "west")
-        return study
 
     def patient(self, name: str, home: str = "north", *, is_sealed: bool = True) -> Actor:
         """Register a patient who permits all research."""

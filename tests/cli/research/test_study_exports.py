@@ -342,6 +342,23 @@ def test_withdrawals_during_an_export_that_leave_fewer_than_five_give_no_file(ow
     assert [each.name for each in own.out.rglob("*") if each.is_file()] == [".export.json"]
 
 
+def test_an_export_right_after_the_approval_waits_until_the_ledger_has_enrolled_everybody(own, monkeypatch):
+    own.study = own.just_approved()
+    own.out = own.network.folder / own.study
+    monkeypatch.setattr(study_export, "sleep", lambda _: own.enrol())
+
+    assert own.export()["patients"] == len(own.patients)
+
+
+def test_an_export_says_so_if_the_enrolment_does_not_advance(own):
+    own.study = own.just_approved()
+    own.out = own.network.folder / own.study
+
+    error = own.export("--timeout 1", exit_code=3)
+
+    assert (error["code"], "still enrolling" in error["message"]) == ("study.export_changed", True)
+
+
 def test_no_table_changes_while_a_hospital_is_down(shared, monkeypatch):
     shared.begin().export()
     before = shared.files()
