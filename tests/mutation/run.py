@@ -18,8 +18,10 @@ import tempfile
 import time
 import tomllib
 import traceback
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import groupby
 from pathlib import Path
 
 import pytest
@@ -32,7 +34,9 @@ HERE = Path(__file__).parent
 SPARE_S = 10
 """A mutant may loop for ever. It counts as noticed after this, and three times the processor time of its tests."""
 WAITING_FACTOR = 20
-"""One that waits for ever gets so many times as long by the clock, because the machine may be busy."""
+"""One that takes so many times as long by the clock counts as a survivor, because the machine may only be busy."""
+NOTICED = 3
+"""The exit code of a mutant's process in which a test has failed."""
 
 
 def listed_modules() -> dict[str, list[str]]:
@@ -86,12 +90,15 @@ def run_each(items: list[pytest.Item]) -> Iterator[tuple[pytest.Item, bool]]:
 class MutationRun:
     """A pytest plugin. Instead of running the collected tests once, it runs those of each mutant."""
 
-    def __init__(self, board: Switchboard, wanted: list[int], jobs: int) -> None:
+    def __init__(self, board: Switchboard, wanted: list[int], jobs: int, *, is_complete: bool) -> None:
         self._board = board
         self._wanted = wanted
         self._jobs = jobs
+        self._is_complete = is_complete
         self._in_fixtures = set[int]()
-        self.survivors: list[int] | None = None
+        self._seconds = dict[pytest.Item, float]()
+        self._tests = defaultdict[int, list[pytest.Item]](list)
+        self.is_well: bool | None = None
 
     @pytest.hookimpl(wrapper=True)
     def pytest_fixture_setup(self, fixturedef):
@@ -115,7 +122,7 @@ class MutationRun:
         """End a mutant's process at the first failure. Nobody reads the report, which takes longer than the test."""
         has_failed = call.excinfo and not call.excinfo.errisinstance(pytest.skip.Exception)
         if has_failed and self._board.active is not None and not item.get_closest_marker("xfail"):
-            os._exit(1)
+            os._exit(NOTICED)
 
     def pytest_runtestloop(self, session: pytest.Session) -> bool:
         if session.testsfailed or not session.items:
@@ -127,12 +134,16 @@ class MutationRun:
                 print(f"\nThis test fails without any mutant: {file.read()}")
                 return True
             surveyed = json.load(file)
-        seconds = {item: spent_s for item, (spent_s, _) in zip(session.items, surveyed, strict=True)}
-        tests = defaultdict[int, list[pytest.Item]](list)
-        for item, (_, reached) in zip(session.items, surveyed, strict=True):
+        for item, (spent_s, reached) in zip(session.items, surveyed, strict=True):
+            self._seconds[item] = spent_s
             for index in reached:
-                tests[index].append(item)
-        self.survivors = sorted(self._find_survivors(tests, seconds))
+                self._tests[index].append(item)
+        self.is_well = True
+        mutants = self._board.mutants
+        for path, group in groupby(self._wanted, key=lambda index: mutants[index].path):
+            tried = [*group]
+            survivors = [mutants[index] for index in sorted(self._find_survivors(tried))]
+            self.is_well &= report(path, len(tried), survivors, is_complete=self._is_complete)
         return True
 
     def _survey(self, items: list[pytest.Item], file) -> int:
@@ -153,44 +164,50 @@ class MutationRun:
         file.flush()
         return 0
 
-    def _find_survivors(self, tests: dict[int, list[pytest.Item]], seconds: dict[pytest.Item, float]) -> Iterator[int]:
-        yield from (index for index in self._wanted if index not in tests)
-        waiting = [index for index in self._wanted if index in tests]
+    def _find_survivors(self, tried: list[int]) -> Iterator[int]:
+        yield from (index for index in tried if index not in self._tests)
+        waiting = [index for index in tried if index in self._tests]
         running = dict[int, int]()
         while waiting or running:
             while waiting and len(running) < self._jobs:
                 index = waiting.pop()
-                running[start_child(lambda index=index: self._try(index, tests[index], seconds))] = index
+                running[start_child(partial(self._try, index))] = index
             pid, status = os.wait()
-            if (index := running.pop(pid, None)) is not None and status == 0:
+            if (index := running.pop(pid, None)) is not None and not self._is_noticed(index, status):
                 yield index
 
-    def _try(self, index: int, items: list[pytest.Item], seconds: dict[pytest.Item, float]) -> int:
-        """Return 0 if all tests pass with this mutant. The quickest run first."""
-        limit_s = int(SPARE_S + 3 * sum(map(seconds.get, items)))
+    def _try(self, index: int) -> int:
+        """Return 0 if all tests that reach this mutant pass with it. The quickest run first."""
+        items = sorted(self._tests[index], key=self._seconds.get)
+        limit_s = int(SPARE_S + 3 * sum(map(self._seconds.get, items)))
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-        resource.setrlimit(resource.RLIMIT_CPU, (limit_s, limit_s))
+        resource.setrlimit(resource.RLIMIT_CPU, (limit_s, limit_s + 1))
         signal.alarm(WAITING_FACTOR * limit_s)
         self._board.active = index
-        return any(has_failed for _, has_failed in run_each(sorted(items, key=seconds.get)))
+        return NOTICED if any(has_failed for _, has_failed in run_each(items)) else 0
+
+    def _is_noticed(self, index: int, status: int) -> bool:
+        """Only a failed test or an endless loop counts. Print each end that is not the result of the tests."""
+        code = os.waitstatus_to_exitcode(status)
+        if code not in (0, NOTICED):
+            mutant = self._board.mutants[index]
+            end = signal.strsignal(-code) if code < 0 else f"Exit code {code}"
+            print(f"{mutant.path}:{mutant.line}: {end}: {mutant.name}")
+        return code in (NOTICED, -signal.SIGXCPU)
 
 
-def report(tried: list[Mutant], survivors: list[Mutant], *, is_complete: bool) -> bool:
-    """Print the survivors and each module's totals. Tell whether all is well."""
-    is_well = True
-    for path, count in Counter(each.path for each in tried).items():
-        reasons = reasons_for(path)
-        alive = [each for each in survivors if each.path == path]
-        unexplained = [each for each in alive if each.name not in reasons]
-        outdated = reasons.keys() - {each.name for each in alive} if is_complete else set()
-        for each in unexplained:
-            print(f"{path}:{each.line}: {each.name}")
-        for name in sorted(outdated):
-            print(f"{path}: the reason is out of date: {name}")
-        totals = f"{count - len(alive)} noticed, {len(alive) - len(unexplained)} equivalent, {len(unexplained)} survive"
-        print(f"== {path}: {count} mutants: {totals}")
-        is_well &= not (unexplained or outdated)
-    return is_well
+def report(path: str, count: int, alive: list[Mutant], *, is_complete: bool) -> bool:
+    """Print a module's survivors and totals. Tell whether all is well."""
+    reasons = reasons_for(path)
+    unexplained = [each for each in alive if each.name not in reasons]
+    outdated = reasons.keys() - {each.name for each in alive} if is_complete else set()
+    for each in unexplained:
+        print(f"{path}:{each.line}: {each.name}")
+    for name in sorted(outdated):
+        print(f"{path}: the reason is out of date: {name}")
+    totals = f"{count - len(alive)} noticed, {len(alive) - len(unexplained)} equivalent, {len(unexplained)} survive"
+    print(f"== {path}: {count} mutants: {totals}", flush=True)
+    return not (unexplained or outdated)
 
 
 def changed_since(commit: str) -> list[str]:
@@ -227,17 +244,16 @@ def main() -> int:
     wanted = [index for index, each in enumerate(board.mutants) if options.only in each.name]
     if not wanted:
         parser.error("no mutant of these modules has such a name")
-    run = MutationRun(board, wanted, options.jobs)
+    run = MutationRun(board, wanted, options.jobs, is_complete=not (options.only or options.tests))
     tests = options.tests or sorted({test for path in paths for test in listed[path]})
     with tempfile.TemporaryDirectory(prefix="caretrace-mutants.") as folder:
         os.environ["PYTEST_DEBUG_TEMPROOT"] = folder  # With --basetemp, each mutant would empty the others' folder.
         arguments = ["-qq", "--tier=fast", "-m", "not smoke", "-p", "no:cacheprovider", "--tb=line", "--capture=sys"]
         pytest.main([*arguments, *tests], plugins=[run])
-    if run.survivors is None:
+    if run.is_well is None:
         print("No mutant was tried: the tests must exist and pass first.")
         return 2
-    tried, survivors = ([board.mutants[index] for index in each] for each in (wanted, run.survivors))
-    return 0 if report(tried, survivors, is_complete=not (options.only or options.tests)) else 1
+    return 0 if run.is_well else 1
 
 
 if __name__ == "__main__":

@@ -1,5 +1,6 @@
 """The mutation tests change each kind of condition, change nothing else, and list real modules."""
 
+import signal
 import subprocess
 import sys
 import tomllib
@@ -82,25 +83,39 @@ def test_each_listed_path_exists_and_each_reason_names_a_mutant_of_a_listed_modu
     assert explained - {(each.path, each.name) for each in board.mutants} == set()
 
 
-@pytest.mark.slow
-def test_a_run_lists_the_condition_that_no_test_varies(tmp_path):
-    (tmp_path / "ages.py").write_text("def may_consent(age, is_able):\n    return age >= 16 and is_able\n")
-    (tmp_path / "conftest.py").write_text("pytest_plugins = ['tests.support.tiers']\n")
-    (tmp_path / "test_ages.py").write_text(
+def run_on_ages(folder, tests):
+    """Return the exit code and the lines of a run on a rule with three mutants."""
+    (folder / "ages.py").write_text("def may_consent(age, is_able):\n    return age >= 16 and is_able\n")
+    (folder / "conftest.py").write_text("pytest_plugins = ['tests.support.tiers']\n")
+    (folder / "test_ages.py").write_text(
         "from ages import may_consent\n"
         "def test_a_child_may_not(): assert not may_consent(15, True)\n"
-        "def test_she_may_at_sixteen(): assert may_consent(16, True)\n"
+        "def test_she_may_at_sixteen(): assert may_consent(16, True)\n" + tests
     )
     command = [sys.executable, "-m", "tests.mutation.run", "ages.py", "--tests", "test_ages.py"]
+    done = subprocess.run(command, cwd=folder, env={"PYTHONPATH": str(ROOT)}, stdout=subprocess.PIPE, check=False)
+    return done.returncode, done.stdout.decode().strip().splitlines()
 
-    done = subprocess.run(
-        command, cwd=tmp_path, env={"PYTHONPATH": str(ROOT)}, capture_output=True, text=True, check=False
-    )
 
-    assert (done.returncode, done.stdout.strip().splitlines()) == (
+SURVIVOR = [
+    "ages.py:2: may_consent: `is_able` is always true",
+    "== ages.py: 3 mutants: 2 noticed, 0 equivalent, 1 survive",
+]
+
+
+@pytest.mark.slow
+def test_a_run_lists_the_condition_that_no_test_varies(tmp_path):
+    assert run_on_ages(tmp_path, "") == (1, SURVIVOR)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("end", [signal.SIGALRM, signal.SIGKILL], ids=["a busy machine", "too little memory"])
+def test_a_mutant_whose_tests_were_cut_short_is_not_noticed(tmp_path, end):
+    test = f"import signal\ndef test_cut_short(): may_consent(16, False) and signal.raise_signal({end:d})\n"
+
+    code, lines = run_on_ages(tmp_path, test)
+
+    assert (code, lines) == (
         1,
-        [
-            "ages.py:2: may_consent: `is_able` is always true",
-            "== ages.py: 3 mutants: 2 noticed, 0 equivalent, 1 survive",
-        ],
-    ), done.stderr
+        [f"ages.py:2: {signal.strsignal(end)}: may_consent: `is_able` is always true", *SURVIVOR],
+    )
