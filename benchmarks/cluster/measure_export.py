@@ -30,7 +30,8 @@ from tests.support.operated_nodes import operated
 from tests.support.research_ledger import rule
 from tests.support.running_network import installed_program
 from tests.support.small_ledger import Actor, service
-from tests.support.studies import Studies, result, sealed_choice
+from tests.support.studies import Studies, sealed_choice
+from tests.support.study_resources import result
 
 HOSPITALS = ("north", "south", "east")
 TOGETHER = 200

@@ -11,7 +11,8 @@ from tests.support.fixtures.old_program_on_version_3_fixtures import move_to
 from tests.support.operated_nodes import operated
 from tests.support.past_release import VERSION_3, past_release
 from tests.support.patience import PATIENCE_S
-from tests.support.studies import NAMED_RECORD, Studies, result
+from tests.support.studies import NAMED_RECORD, Studies
+from tests.support.study_resources import result
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.older_release]
 

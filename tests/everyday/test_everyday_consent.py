@@ -8,7 +8,7 @@ from node.ledger.views.index import LedgerIndex
 from tests.support.fixtures.study_exports_fixtures import HOSPITALS
 from tests.support.operated_nodes import operated
 from tests.support.research_page import research_page
-from tests.support.studies import result
+from tests.support.study_resources import result
 from tests.support.terminal import as_if_in_a_terminal, on_screen
 from tests.support.trials import BY_RULE, RESULTS, Trial
 

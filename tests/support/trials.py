@@ -8,7 +8,7 @@ from caretrace.protocol.study import EnrolPortion
 from node.ledger.contracts.study import ENROLLING
 from tests.support.fixtures.study_exports_fixtures import Exporting
 from tests.support.small_ledger import service
-from tests.support.studies import result
+from tests.support.study_resources import result
 
 RESULTS = {"ada": 21.0, "bea": 22.0}
 BY_RULE = [0, 1, 2, 3, 4]

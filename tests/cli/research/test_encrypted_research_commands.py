@@ -22,7 +22,7 @@ from tests.support.governance_ledger import organisation
 from tests.support.live_node import DirectPeers
 from tests.support.operated_nodes import Operated, operated
 from tests.support.small_ledger import of_member
-from tests.support.studies import result
+from tests.support.study_resources import result
 
 pytestmark = pytest.mark.slow
 

@@ -16,7 +16,8 @@ from node.hospital.research import single_extracts
 from tests.support.operated_nodes import operated
 from tests.support.provisions import provision
 from tests.support.small_ledger import service
-from tests.support.studies import IDENTIFIERS, LOINC, NAMED_RECORD, Studies, concept
+from tests.support.studies import IDENTIFIERS, NAMED_RECORD, Studies
+from tests.support.study_resources import LOINC, concept
 
 pytestmark = pytest.mark.slow
 

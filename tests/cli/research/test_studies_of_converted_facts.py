@@ -22,7 +22,8 @@ from testnet.histories.rosa import rosa_history
 from tests.support.clinical_files import ccd, cda_allergy, cda_medicine, oru
 from tests.support.operated_nodes import operated
 from tests.support.provisions import provision
-from tests.support.studies import LOINC, Studies, concept, result
+from tests.support.studies import Studies
+from tests.support.study_resources import LOINC, concept, result
 
 pytestmark = pytest.mark.slow
 

@@ -21,7 +21,8 @@ from tests.support.fixtures.study_exports_fixtures import HOSPITALS, Exporting
 from tests.support.operated_nodes import operated
 from tests.support.provisions import provision
 from tests.support.research_ledger import rule
-from tests.support.studies import LOINC, NAMED_RECORD, concept, diagnosis, result
+from tests.support.studies import NAMED_RECORD
+from tests.support.study_resources import LOINC, concept, diagnosis, result
 from tests.support.terminal import on_screen
 
 pytestmark = pytest.mark.slow

@@ -19,7 +19,7 @@ from node.ledger.contracts.export_list import EXPORTS
 from node.ledger.views import study_exports
 from tests.support.fixtures.study_exports_fixtures import HOSPITALS, Exporting
 from tests.support.operated_nodes import operated
-from tests.support.studies import result
+from tests.support.study_resources import result
 from tests.support.terminal import on_screen
 
 pytestmark = pytest.mark.slow

@@ -15,7 +15,7 @@ from node.hospital.research.deidentify import Deidentifier, parse_source_resourc
 from node.hospital.research.private_topics import has_unclassifiable_code
 from tests.support.clinical_files import hl7_message
 from tests.support.source_tree import ROOT
-from tests.support.studies import HL7, ICD, LOINC, concept, diagnosis, result
+from tests.support.study_resources import HL7, ICD, LOINC, concept, diagnosis, result
 
 TODAY = date(2026, 12, 26)
 TEXTS = {"string", "markdown", "uri", "url", "canonical", "id", "oid", "uuid", "base64Binary", "xhtml"}

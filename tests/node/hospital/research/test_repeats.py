@@ -1,7 +1,7 @@
 import pytest
 
 from node.hospital.research.repeats import Listing, StatedFact, without_repeats
-from tests.support.studies import HL7, LOINC, concept, diagnosis
+from tests.support.study_resources import HL7, LOINC, concept, diagnosis
 
 FLAGS = "http://terminology.hl7.org/CodeSystem/v3-ObservationInterpretation"
 
