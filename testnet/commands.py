@@ -141,7 +141,7 @@ def _parse_names(text: str, count: int | None) -> list[str]:
     "--protocol",
     type=click.IntRange(0, NEWEST),
     help=f"Found a new network with this protocol version, and stay there. For clients of releases 0.5.0 to 0.7.0, "
-    f"choose {OLDER_FOUNDING}.  [{FOUNDING}, then a vote for {RELEASED}]",
+    f"choose {OLDER_FOUNDING}.  [{FOUNDING}, then votes up to {RELEASED}]",
 )
 @click.option(
     "--gateway",

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 import click
 
+from caretrace.answers.members import Proposal
 from caretrace.answers.status import Status
 from caretrace.client.errors import Exit
 from caretrace.client.lookup import fetch_current_status
@@ -24,6 +25,7 @@ from cli.sharing import (
     save_sharing_settings,
 )
 from cli.summary import StatusMark, Summary, format_count
+from cli.voting import fetch_proposals
 from node.settings.membership import load_genesis
 
 _ANSWER_S = 90
@@ -55,7 +57,7 @@ def start_founder(me: JoiningMember, options: NewHospitalOptions, voters: Sequen
             vote_for_sharing(me)
         status = fetch_current_status(session)
         in_force = status.protocol_version
-        accepted = _accepted_version(status)
+        accepted = _accepted_version(status, fetch_proposals(session))
         proposal = fetch_sharing_proposal(session)
 
     lines = [f"{reason}: caretrace doctor" for reason in reasons]
@@ -120,10 +122,18 @@ def start_if_needed(me: JoiningMember) -> None:
         print_status("! Restart the node where it was started: the new settings are not in force yet.")
 
 
-def _accepted_version(status: Status) -> int:
-    if status.protocol and status.protocol.upgrade:
-        return status.protocol.upgrade.version
-    return status.protocol_version
+def _accepted_version(status: Status, proposals: Sequence[Proposal]) -> int:
+    """Return the newest version that begins without another vote. A node's status names only the next one."""
+    if not (status.protocol and status.protocol.upgrade):
+        return status.protocol_version
+    due = status.protocol.upgrade
+    changes = [each.change for each in reversed(proposals) if each.status == "accepted"]
+    # A later cancellation replaces the upgrade that it cancels.
+    holds = {each.version: each.holds for each in changes if each.kind == "upgrade" and each.at == due.at}
+    version = due.version
+    while holds.get(version + 1):
+        version += 1
+    return version
 
 
 def _describe_protocol(me: JoiningMember, versions: Sequence[int], in_force: int, accepted: int) -> list[str]:

@@ -8,7 +8,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from caretrace.protocol.versions import RELEASED
+from caretrace.protocol.versions import FOUNDING, RELEASED
 from cli.home import stop_by_pid_file
 from testnet.openid_provider import PAGES_CLIENT, OpenIdProvider
 from tests.support.interactive_commands import Dialogue
@@ -86,7 +86,8 @@ def test_a_script_founds_a_network_that_shares_and_its_second_run_restarts_nothi
     before = run_script()
     (folder / "east-organisation.key").unlink()
     assert run_script() == before
-    until(lambda: [each["status"] for each in ask_west("members", "proposals")["proposals"]] == ["accepted"] * 2)
+    all_accepted = ["accepted"] * (RELEASED - FOUNDING + 1)  # Each version, and sharing.
+    until(lambda: [each["status"] for each in ask_west("members", "proposals")["proposals"]] == all_accepted)
     until(lambda: ask_west("status")["quorum"]["have"] == 4)
 
     later = [ask_west("members", "share-for-treatment", "--key", "west-organisation.key") for _ in range(2)]

@@ -15,7 +15,7 @@ from tests.support.studies import NAMED_RECORD, appoint_board, approved_on
 from tests.support.upgrades import move_to
 from tests.support.workload import Workload
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.older_release]
 
 
 class Trial:

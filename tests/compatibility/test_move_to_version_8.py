@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from caretrace.protocol.versions import FOUNDING, RELEASED
 from tests.support.fixtures.move_to_version_6_fixtures import ask
 from tests.support.founding import cold_key
 from tests.support.past_release import RELEASE_0_12, past_release
@@ -12,8 +13,6 @@ from tests.support.upgrades import move_to
 from tests.support.workload import Workload
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
-
-FOLLOWS_DRAFTS = {"CARETRACE_DRAFT_PROTOCOL": "1"}
 
 
 class LostKey:
@@ -74,7 +73,7 @@ class LostKey:
 def test_a_network_of_0_12_1_upgrades_and_votes(tmp_path_factory, tmp_path):
     folder = tmp_path_factory.mktemp("v") / "net"
     program = past_release(RELEASE_0_12).program
-    with running_network(folder, "--no-people", environment=FOLLOWS_DRAFTS, program=program, is_one_story=True) as old:
+    with running_network(folder, "--no-people", program=program, is_one_story=True) as old:
         story = LostKey(old, tmp_path)
         for name in ("north", "south", "east", "west"):
             story.new.restart(name)
@@ -91,11 +90,9 @@ def test_a_network_of_0_12_1_upgrades_and_votes(tmp_path_factory, tmp_path):
         story.check_that_the_block_follows_and_older_programs_work()
 
 
-def test_older_programs_work_on_a_new_network_that_has_voted(tmp_path_factory, tmp_path):
+def test_a_new_network_has_voted_when_it_is_ready_and_older_programs_work_on_it(tmp_path_factory, tmp_path):
     folder = tmp_path_factory.mktemp("v") / "net"
-    with running_network(folder, "--no-people", environment=FOLLOWS_DRAFTS, is_one_story=True) as new:
-        if new.status("west")["protocol"]["version"] < 8:  # Founders do not vote for a draft.
-            with Workload(new, seed=81, clients=1, pause_s=3.0):
-                move_to(new, 8, "north", "south", "east")
+    with running_network(folder, "--no-people", program=installed_program(), is_one_story=True) as new:
+        assert (new.genesis.body.version, new.status("west")["protocol"]["version"]) == (FOUNDING, RELEASED)
 
         LostKey(new, tmp_path).check_that_the_block_follows_and_older_programs_work()

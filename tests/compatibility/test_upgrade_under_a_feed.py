@@ -1,4 +1,4 @@
-"""A network of 0.8.0 to 0.10.0 upgrades node by node, while two hospitals treat one patient and send HL7 v2."""
+"""A network of 0.8.0 to 0.12.1 upgrades node by node, while two hospitals treat one patient and send HL7 v2."""
 
 import os
 import shutil
@@ -17,7 +17,15 @@ from testnet.cluster import await_gateways, gateway_pid, start_gateways
 from testnet.demo_runner import DemoRunner
 from testnet.demo_transfer import send_by_mllp, vote_for_treatment_based_access
 from tests.support.feeding_hospital import ALLERGIES, MRNS, Hospital
-from tests.support.past_release import RELEASE_0_8, RELEASE_0_8_2, RELEASE_0_9, RELEASE_0_10, RELEASE_0_11, past_release
+from tests.support.past_release import (
+    RELEASE_0_8,
+    RELEASE_0_8_2,
+    RELEASE_0_9,
+    RELEASE_0_10,
+    RELEASE_0_11,
+    RELEASE_0_12,
+    past_release,
+)
 from tests.support.running_network import RunningNetwork, installed_program, running_network, until
 from tests.support.settled_charts import await_charts
 from tests.support.upgrades import accept_upgrade
@@ -32,7 +40,9 @@ PHYSICIANS = {"north": "nora", "south": "sven"}
 @contextmanager
 def network_with_feeds(release: str, folder: Path) -> Iterator[tuple[RunningNetwork, list[Hospital]]]:
     """Start a network of an earlier release, in which north and south have admitted one patient."""
-    options = ("--no-people", "--gateway", "--protocol", "6")
+    # 0.12.1 founds its network as usual, with a vote for version 7.
+    protocol = () if release == RELEASE_0_12 else ("--protocol", "6")
+    options = ("--no-people", "--gateway", *protocol)
     with running_network(folder, *options, program=past_release(release).program) as old:
         hospitals = [Hospital(old, name, mrn) for name, mrn in MRNS.items()]
         vote_for_treatment_based_access(DemoRunner(folder), old.cluster)
@@ -116,6 +126,17 @@ def assert_rollback_is_refused(old: RunningNetwork, new: RunningNetwork, north: 
     new.start(north.name)
 
 
+def assert_old_node_refuses_version_8(old: RunningNetwork, new: RunningNetwork, north: Hospital) -> None:
+    """The old release names the version that it lacks, and the new one then starts as before."""
+    assert new.status(north.name)["protocol"]["version"] == 8
+    home = str(old.place(north.name).home)
+    new.ask("stop", "--home", home)
+    refused = old.run("start", "--home", home)
+    assert refused.returncode != 0
+    assert "program.too_old" in refused.stderr, refused.stderr
+    new.start(north.name)
+
+
 def export_with_both_programs(old: RunningNetwork, new: RunningNetwork, chart: str, folder: Path) -> None:
     """The old command reads all that is listed, and fails if one read is refused."""
     new.enrol()
@@ -189,13 +210,14 @@ def lose_the_disk_and_restore(network: RunningNetwork, hospital: Hospital) -> No
         hospital.deliver(message)
 
 
-def move_to_version_7_under_the_feeds(network: RunningNetwork, hospitals: list[Hospital]) -> None:
-    accept_upgrade(network, 7, "north", "south", "east")
+def move_to_next_version_under_the_feeds(network: RunningNetwork, hospitals: list[Hospital]) -> None:
+    version = network.status("north")["protocol"]["version"] + 1
+    accept_upgrade(network, version, "north", "south", "east")
 
     def has_moved() -> bool:
         for hospital in hospitals:
             hospital.add_result()
-        return network.status("north")["protocol"]["version"] == 7
+        return network.status("north")["protocol"]["version"] == version
 
     until(has_moved, 400, every_s=10)
 
@@ -207,7 +229,14 @@ def assert_nothing_is_left_to_repair(hospitals: list[Hospital]) -> None:
         assert "Traceback" not in hospital.network.log(hospital.name)
 
 
-@pytest.mark.parametrize("release", [RELEASE_0_11, pytest.param(RELEASE_0_10, marks=pytest.mark.older_release)])
+@pytest.mark.parametrize(
+    "release",
+    [
+        RELEASE_0_12,
+        pytest.param(RELEASE_0_11, marks=pytest.mark.older_release),
+        pytest.param(RELEASE_0_10, marks=pytest.mark.older_release),
+    ],
+)
 def test_charts_choices_and_backups_outlast_an_upgrade_and_a_rollback(release, tmp_path_factory):
     folder = tmp_path_factory.mktemp("u") / "net"
     with ExitStack() as processes, network_with_feeds(release, folder) as (old, hospitals):
@@ -243,20 +272,17 @@ def test_charts_choices_and_backups_outlast_an_upgrade_and_a_rollback(release, t
             upgrade_under_the_feeds(new, name, hospitals)
         read_in_both_directions(north, south)
         export_with_both_programs(old, new, north.chart, folder.parent)
-        if release == RELEASE_0_11:
-            move_to_version_7_under_the_feeds(new, hospitals)
+        if release != RELEASE_0_10:
+            move_to_next_version_under_the_feeds(new, hospitals)
             send_and_read(north, south)
+        if release == RELEASE_0_12:
+            assert_old_node_refuses_version_8(old, new, north)
+            read_in_both_directions(north, south)
         assert_nothing_is_left_to_repair(hospitals)
 
 
-@pytest.mark.parametrize(
-    "release",
-    [
-        RELEASE_0_8,
-        pytest.param(RELEASE_0_8_2, marks=pytest.mark.older_release),
-        pytest.param(RELEASE_0_9, marks=pytest.mark.older_release),
-    ],
-)
+@pytest.mark.older_release
+@pytest.mark.parametrize("release", [RELEASE_0_8, RELEASE_0_8_2, RELEASE_0_9])
 def test_both_hospitals_read_the_whole_chart_at_each_step_of_the_upgrade(release, tmp_path_factory):
     folder = tmp_path_factory.mktemp("u") / "net"
     with ExitStack() as processes, network_with_feeds(release, folder) as (old, hospitals):

@@ -24,11 +24,12 @@ CALLS_SINCE = {
     5: "network.propose/3",
     6: "access.disclose product.recall/2",
     7: "identity.reinstate_practitioner study.amend",
+    8: "identity.set_former_dids",
 }
 FIRST_CATEGORIES = (
     "laboratory imaging medication condition procedure immunization allergy vital-signs note document genetics device"
 )
-CATEGORIES = dict.fromkeys((0, 1, 2, 3, 4, 5, 6, 7), FIRST_CATEGORIES)
+CATEGORIES = dict.fromkeys((0, 1, 2, 3, 4, 5, 6, 7, 8), FIRST_CATEGORIES)
 
 
 @pytest.mark.parametrize("version", range(RELEASED + 1))

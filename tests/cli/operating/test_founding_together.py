@@ -115,9 +115,9 @@ def test_founders_see_the_limits_of_each_version_that_they_vote_for_but_a_termin
         summary = format_draft_summary(draft_genesis("test", cards, Parameters(), allow_fewer=True, version=first))
         return [version for version, limits in LIMITS_OF_OLDER_PROGRAMS.items() if limits in summary]
 
-    assert (shown(OLDER_FOUNDING), shown(FOUNDING), shown(RELEASED)) == ([6, 7], [7], [])
+    assert (shown(OLDER_FOUNDING), shown(FOUNDING), shown(RELEASED)) == ([6, 7, 8], [7, 8], [])
     monkeypatch.setattr("cli.founding.draft.is_brief", lambda: True)
-    assert (shown(OLDER_FOUNDING), shown(FOUNDING)) == ([6, 7], [])
+    assert (shown(OLDER_FOUNDING), shown(FOUNDING)) == ([6, 7, 8], [])
 
 
 def test_an_invitation_survives_a_mail_program_but_no_typing_error() -> None:

@@ -25,7 +25,7 @@ def test_a_vote_is_cast_once_by_who_validates_on_what_is_open() -> None:
     proposal = council.proposed(card("abbey"))
 
     refusals = {
-        "twice": council.vote(proposal, "north", approve=False),
+        "twice": council.vote(proposal, "north"),
         "observer": council.vote(proposal, "harbour"),
         "observer proposes": council.propose(card("lake"), "harbour"),
         "unknown": council.vote(b"u" * 32, "south"),
