@@ -174,8 +174,11 @@ export function provedCases(trail, proved, listedCases) {
     const { reviewers = [], actor_role: role } = theirs.get(each.case) ?? {};
     all.set(each.case, { ...each, reviewers, reviewer: null, ...role && { actor_role: role } });
   }
-  for (const { case: id, actor, said } of proved.filter(({ action }) => action === 'review')) {
-    if (all.has(id)) all.set(id, { ...all.get(id), reviewer: actor, status: said.verdict });
+  // "Unjustified" overrules "justified" and is final, so the order of the lines does not matter.
+  const reviews = proved.filter(({ action }) => action === 'review');
+  const finalReviews = reviews.filter(({ said }) => said.verdict === 'unjustified');
+  for (const { case: id, actor, said, time: reviewed } of [...reviews, ...finalReviews]) {
+    if (all.has(id)) all.set(id, { ...all.get(id), reviewer: actor, reviewed, status: said.verdict });
   }
   return [...all.values()];
 }

@@ -128,6 +128,14 @@ test('a patient sees everybody who read, looked or was refused, and that nothing
   assert.match(others.wording, /the hospitals refused \(consent.not_found\)You.*Gave a consent.*Registered as a patient/);
 });
 
+test('Home and Activity give the final verdict on an emergency that was reviewed again', async () => {
+  for (const name of ['home', 'seen']) {
+    const [emergency] = (await seen(samples.overruled, { name })).all('.emergency');
+    assert.match(emergency.wording, /now ended.*North Hospital has found that it was no emergency/, name);
+    assert.match(emergency.wording, /Opened on ([^.]+)\. It ended on \1\./, 'the verdict came in the same minute, and ended the access');
+  }
+});
+
 test('a patient whose records nobody has read is told only that', async () => {
   assert.match((await seen(samples.unread)).wording, /verified at.*No access by others through CareTrace/);
 });

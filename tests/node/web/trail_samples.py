@@ -15,7 +15,7 @@ from caretrace.protocol.access import (
 from caretrace.protocol.block import Event
 from caretrace.protocol.codec import encode
 from caretrace.protocol.consent import Revoke
-from caretrace.protocol.emergency import WORDS_SEALED_BYTES, SealedWords
+from caretrace.protocol.emergency import STRICTER_VERDICT_SINCE, WORDS_SEALED_BYTES, SealedWords
 from caretrace.protocol.genesis import founding_preimage, render_file
 from caretrace.protocol.members import Upgrade
 from caretrace.protocol.signatures import sign
@@ -115,6 +115,15 @@ def disclosed(folder: Path) -> dict[str, Any]:
         return {"disclosed": answers_of(story)}
 
 
+def overruled(folder: Path) -> dict[str, Any]:
+    """Let north find an emergency justified, and then correct itself."""
+    story = Glass(path=folder, version=STRICTER_VERDICT_SINCE)
+    with closing(story.ledger):
+        case = story.open_case(words=WORDS)
+        assert [story.review(case, verdict).code for verdict in ("justified", "unjustified")] == ["ok", "ok"]
+        return {"overruled": answers_of(story)}
+
+
 def events_of_patients(union: Any = Event) -> dict[str, str]:
     """Describe each event that can be in a patient's trail, in the form of ``EVENTS`` in ``trail.js``."""
     if kinds := get_args(union):
@@ -130,7 +139,8 @@ def trail_samples(folder: Path) -> dict[str, Any]:
     new = Glass(path=folder / "new")
     old = Council(path=folder / "old", version=2)
     try:
-        return busy_week(new) | upgraded(old) | disclosed(folder / "disclosed") | {"events": events_of_patients()}
+        short = disclosed(folder / "disclosed") | overruled(folder / "overruled")
+        return busy_week(new) | upgraded(old) | short | {"events": events_of_patients()}
     finally:
         new.ledger.close()
         old.ledger.close()

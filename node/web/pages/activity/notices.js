@@ -50,22 +50,24 @@ export const emergencyRows = async (here, emergencies, isUnfolded = false) =>
 
 /**
  * `second` is the clinician who has agreed to it. `reviewers` are the hospitals that may judge it, and `reviewer` is
- * the one that has. `status` is then its verdict.
+ * the one that has. `status` is then its verdict, given at the time `reviewed`. "Unjustified" ends the access.
  * @param {any} here
  * @param {Line} emergency
  * @param {boolean} isUnfolded
  */
 async function emergencyRow(here, emergency, isUnfolded) {
   const { names } = here;
-  const { practitioner, second, reviewer, reviewers, status, until } = emergency;
+  const { practitioner, second, reviewer, reviewers, status, reviewed } = emergency;
   const [{ said, failure }] = await Promise.all([reasonOf(here, emergency), names.look(second ? [practitioner, second] : [practitioner])]);
   const judge = { hospital: names.hospitals(reviewer ? [reviewer] : reviewers), day: day(emergency.review_by) };
   const verdict = reviewer ? `seen.${status}` : reviewers.length ? 'seen.toJudge' : 'seen.notJudged';
-  const isOver = Date.parse(until) <= nowS() * 1000;
+  const isCutShort = status === 'unjustified' && Date.parse(reviewed) < Date.parse(emergency.until);
+  const until = isCutShort ? reviewed : emergency.until;
+  const isOver = status === 'unjustified' || Date.parse(until) <= nowS() * 1000;
   const { name, about } = names.person(practitioner, emergency.actor_role);
   const row = {
     badge: iconBadge('alert'),
-    title: words(isOver || status === 'unjustified' ? 'seen.emergencyEnded' : 'seen.emergency'),
+    title: words(isOver ? 'seen.emergencyEnded' : 'seen.emergency'),
     deed: [wordsWith('seen.openedOn', { who: html`<b>${name}</b>`, day: shortDay(emergency.time) }), ' ', words(reviewer ? verdict : 'seen.mustReview', judge)],
   };
   const facts = () => factList([
