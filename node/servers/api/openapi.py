@@ -164,9 +164,14 @@ class OpenApiApp(FastAPI):
     @override
     def openapi(self) -> dict[str, Any]:
         """Return the document. It is written at the first request for it."""
-        self.routes[:] = [each.built if isinstance(each, LazyRoute) else each for each in self.routes]
+        serving = [*self.routes]
         known = self.openapi_schema
-        document = super().openapi()
-        if document is not known:
-            complete_openapi_document(self, document, self.login)
+        # FastAPI only describes its own routes. Ours must go on serving, because they check the parameters.
+        self.routes[:] = [each.built if isinstance(each, LazyRoute) else each for each in serving]
+        try:
+            document = super().openapi()
+            if document is not known:
+                complete_openapi_document(self, document, self.login)
+        finally:
+            self.routes[:] = serving
         return document

@@ -10,10 +10,12 @@ PIA = Actor("pia")
 RECORDS = f"/v1/records?patient={encode_did(PIA.key)}&category=note"
 
 
-@pytest.fixture
-async def client(chain, north, tmp_path):
+@pytest.fixture(params=["/livez", "/openapi.json"])
+async def client(chain, north, tmp_path, request):
+    """The operator, after a first request. The one for the description builds all routes."""
     chain.register(PIA)
     async with operating(services_of(north, chain), tmp_path / "n.sock") as operator:
+        (await operator.get(request.param)).raise_for_status()
         yield operator
 
 
