@@ -272,6 +272,8 @@ class FiledRecord(Struct, kw_only=True):
     is the record's stable id. ``candidates`` are the possible records if the match is ambiguous. ``status`` is the
     outcome of the transaction, if the request has waited for it. ``converts``: it is C-CDA or HL7 v2, and the node
     derives records from it once it is committed. ``duplicate_of``: it is stored, though that record has its content.
+    ``current_copies`` still have the content that was corrected or withdrawn. ``closed_copies`` had the same file as a
+    misfiled record, and were closed with it.
     """
 
     answer: str = ""
@@ -289,6 +291,8 @@ class FiledRecord(Struct, kw_only=True):
     candidates: Omittable[list[Id]] = UNSET
     converts: Omittable[bool] = UNSET
     duplicate_of: Omittable[Id] = UNSET
+    current_copies: Omittable[list[Id]] = UNSET
+    closed_copies: Omittable[list[Id]] = UNSET
 
 
 class RecordFileNames(Struct, kw_only=True):

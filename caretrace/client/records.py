@@ -123,6 +123,22 @@ def describe_duplicate(record: str) -> str:
     return f"the chart now has this content twice: it is also {record}"
 
 
+def describe_copies(filed: FiledRecord) -> list[str]:
+    """Return the notices about other records with the content that was corrected or withdrawn."""
+    notices = []
+    if filed.closed_copies:
+        notices.append(
+            f"The same file is also closed in {', '.join(filed.closed_copies)}. "
+            "If it is true of this patient too, add it again."
+        )
+    if filed.current_copies:
+        notices.append(
+            f"The chart still has the same content as {', '.join(filed.current_copies)}. "
+            "Readers take that as valid: if it is wrong too, withdraw it."
+        )
+    return notices
+
+
 def new_record_from_receipt(receipt: Receipt, deposited: FiledRecord) -> NewRecord:
     """Return the record that a receipt registers.
 

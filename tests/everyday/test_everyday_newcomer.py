@@ -341,6 +341,81 @@ def test_the_same_content_under_another_name_gets_a_notice(shared, chart):
     assert f"twice: it is also {first}" in again.stderr
 
 
+def potassium(**more):
+    """Return a result as a FHIR file."""
+    result = {"resourceType": "Observation", "status": "final", "code": {"text": "potassium"}, "valueString": "6.4"}
+    return json.dumps(result | more).encode()
+
+
+@pytest.mark.parametrize("content", [b"Dear Otto", potassium()], ids=["text", "fhir"])
+def test_another_persons_file_is_closed_however_often_it_was_added(shared, chart, library, content):
+    named, current, withdrawn, corrected = (chart.add("letter", content) for _ in range(4))
+    shared.ask("record", "withdraw", withdrawn, "--node", "north")
+    correction = library.records.amend(corrected, b"Dear Pia")
+
+    closed = shared.run("record", "withdraw", named, "--wrong-patient", "--node", "north")
+    readings = library.records.read_many(library.records.of_patient())
+
+    assert [each.record for each in readings] == [correction.id]
+    assert {error.code for error in readings.failed.values()} == {"record.misfiled"}
+    assert [each in closed.stderr for each in (current, withdrawn, corrected)] == [True, True, True]
+
+
+def test_a_closed_file_that_is_added_again_stays_open_when_the_right_patient_is_named(shared, chart, library):
+    shared.ask("key", "new", "otto", "--no-passphrase")
+    shared.ask("patient", "register", "--as", "otto", "--node", "north")
+    _, misfiled = (chart.add("allergy.txt", b"allergic to penicillin") for _ in range(2))
+    library.records.withdraw(misfiled, wrong_patient=True)
+    own = chart.add("allergy.txt", b"allergic to penicillin")
+
+    library.records.withdraw(misfiled, wrong_patient=True, right_patient="otto")
+
+    assert [each.record for each in library.records.read_many(library.records.of_patient())] == [own]
+
+
+@pytest.mark.parametrize(
+    ("own", "misfiled"),
+    [
+        ((b"negative", "--date", "2025-03-01"), (b"negative", "--date", "2025-03-02")),
+        ((potassium(subject={"reference": "Patient/1"}),), (potassium(subject={"reference": "Patient/2"}),)),
+    ],
+    ids=["another day", "another subject"],
+)
+def test_the_patients_own_equal_result_is_named_and_stays_open(shared, chart, library, own, misfiled):
+    kept = chart.add("result", *own)
+
+    closed = shared.ask("record", "withdraw", chart.add("result", *misfiled), "--wrong-patient", "--node", "north")
+
+    assert (closed["current_copies"], "closed_copies" in closed) == ([kept], False)
+    assert not library.records.read(kept).entered_in_error
+
+
+def test_another_persons_message_that_was_added_twice_leaves_no_result_open(shared, chart, library):
+    message = (
+        b"MSH|^~\\&|LAB|NORTH|||20250301||ORU^R01|1|P|2.5\rPID|1\rOBR|1||7|K^potassium|||20250301\r"
+        b"OBX|1|NM|2823-3^potassium^LN||6.4|mmol/L|||||F\r"
+    )
+    first, _ = (chart.add("result.hl7", message) for _ in range(2))
+    assert len(library.records.of_patient()) > 2
+
+    library.records.withdraw(first, wrong_patient=True)
+
+    assert list(library.records.read_many(library.records.of_patient())) == []
+
+
+def test_a_correction_and_a_withdrawal_name_the_copies_that_still_count(shared, chart, library, caplog):
+    first, second, third = (chart.add("result.txt", b"potassium 41") for _ in range(3))
+    corrected = chart.file("result.txt", b"potassium 4.1")
+
+    amended = shared.run("record", "amend", first, corrected, "--node", "north")
+    library.records.withdraw(second)
+    last = shared.ask("record", "withdraw", third, "--node", "north")
+
+    assert f"still has the same content as {second}, {third}" in amended.stderr
+    assert f"still has the same content as {third}" in caplog.text
+    assert "current_copies" not in last
+
+
 def test_a_list_counts_a_corrected_record_once(shared, chart):
     record = chart.add("note.txt", b"potassium 41")
     shared.ask("record", "amend", record, chart.file("note.txt", b"potassium 4.1"), "--node", "north")

@@ -29,6 +29,7 @@ import click
 
 from caretrace.answers.record import (
     Correction,
+    FiledRecord,
     Record,
 )
 from caretrace.client.errors import CareTraceError, usage_error
@@ -36,6 +37,7 @@ from caretrace.client.http import Json, convert_response, from_hex
 from caretrace.client.lookup import call_operation, fetch_member, find_did, find_dids, resolve_id_prefix
 from caretrace.client.provisions import parse_sensitivity
 from caretrace.client.records import (
+    describe_copies,
     new_record_from_receipt,
     request_withdrawal,
     retry_with_new_record_id,
@@ -382,7 +384,16 @@ def amend_record(
     )
     # A correction without a date keeps that of its record, so that is no news.
     guesses = [f"guessed: {guess}" for guess in deposited.guesses if guess != UNDATED.guess]
-    return replace(amended, note="\n".join(filter(None, (amended.note, *guesses))))
+    return _with_copies(replace(amended, note="\n".join(filter(None, (amended.note, *guesses)))), deposited)
+
+
+def _with_copies(result: CommandResult, filed: FiledRecord) -> CommandResult:
+    """Add the other records with the content that was corrected or withdrawn."""
+    if filed.closed_copies:
+        result = result.with_fields(closed_copies=filed.closed_copies)
+    if filed.current_copies:
+        result = result.with_fields(current_copies=filed.current_copies)
+    return replace(result, note="\n".join(filter(None, (*describe_copies(filed), result.note))))
 
 
 def _topic(code: str) -> str:
@@ -428,7 +439,7 @@ def withdraw_record(
     else:
         text = f"{record} was withdrawn before" + ("; now none of its versions opens any more" if wrong_patient else "")
         result = CommandResult({"record": made.record, "amends": None}, text).with_sentence(sentence)
-    await_conversions(session, [record])
+    await_conversions(session, [record, *(made.closed_copies or ())])
     command = shlex.join(["caretrace", "record", "withdraw", record, "--wrong-patient", "--node", session.node.name])
     if right_patient:
         note = "The record has not moved. If the right patient's chart lacks it, add or import its file for them."
@@ -439,7 +450,7 @@ def withdraw_record(
             "A record that is only withdrawn stays readable for the patient and those whom they permit. "
             f"If it is about another person, close it: {command}"
         )
-    return replace(result, note=note)
+    return _with_copies(replace(result, note=note), made)
 
 
 @record.command("hold", example="caretrace record hold r-mfrgg --node south")

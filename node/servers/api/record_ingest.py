@@ -460,6 +460,8 @@ def _show_ingest_result(result: IngestResult) -> FiledRecord:
         candidates=list(result.candidates) or UNSET,
         converts=result.converts or UNSET,
         duplicate_of=format_id("record", result.duplicate_of) or UNSET,
+        current_copies=[format_id("record", each) for each in result.current_copies] or UNSET,
+        closed_copies=list(result.closed_copies) or UNSET,
     )
     if made := result.deposited:
         shown.record = format_id("record", made.record)

@@ -2,7 +2,10 @@
 
 import logging
 
+from msgspec.structs import replace
+
 from node.hospital.member.threads import in_thread
+from node.hospital.records.corrections.copies import close_copies
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.executor import IngestExecutor
 from node.hospital.records.ingest.planner import IngestError, IngestErrorKind
@@ -27,7 +30,8 @@ async def withdraw_record(
 ) -> IngestResult:
     """Add a version that says "entered in error", unless there is one. No version of a misfiled record opens again.
 
-    The ``right_patient`` of a misfiled record is told who has read it, also if it was withdrawn before.
+    The ``right_patient`` of a misfiled record is told who has read it, also if it was withdrawn before. Its
+    copies are closed with it. The result names the records that still have its content.
 
     Raises:
         IngestError: it is derived, erased, wholly lost or another member's, or the ledger has not decided in time.
@@ -47,6 +51,8 @@ async def withdraw_record(
             detail = "this record is erased, or its newest version is another hospital's"
             raise IngestError(IngestErrorKind.INVALID, "request.invalid", detail)
         log.warning("%s withdraws %s", quote_name_for_log(by), first)
+        stated = await in_thread(_last_stated, chart, first) or record
+        closed_by = newest if await in_thread(components.holds.is_misfiled, newest) else None
         made = None
         if is_lost:
             made = await _withdraw_lost(components, chart, first, right_patient, is_misfiled=is_misfiled)
@@ -55,10 +61,26 @@ async def withdraw_record(
         elif document and not document.newest.withdrawn:
             about = RecordMetadata(patient=entry.patient, categories=(), withdraws=True)
             made = done[0] if (done := await executor.register_again(chart, first, about)) else None
+        closed = tuple[str, ...]()
+        if is_misfiled:
+            closed = await close_copies(components, chart, stated, right_patient, closed_by=closed_by)
+        for copy in closed:
+            log.warning("%s closes its copy %s", quote_name_for_log(by), copy)
+        # A lookup remembers the records as they were before.
+        chart = await in_thread(IngestRecordLookup, components.fact_store, entry.patient)
+        current = await in_thread(chart.current_copies, stated)
     number = executor.version_number(first, newest)
     if made is None:
-        return IngestResult(deposited=UploadedRecord(newest, None, 0), answer="same", first=first, version=number)
-    return IngestResult(deposited=made, answer="withdrawn", first=first, version=number + 1, amends=newest)
+        result = IngestResult(deposited=UploadedRecord(newest, None, 0), answer="same", first=first, version=number)
+    else:
+        result = IngestResult(deposited=made, answer="withdrawn", first=first, version=number + 1, amends=newest)
+    return replace(result, current_copies=current, closed_copies=closed)
+
+
+def _last_stated(chart: IngestRecordLookup, record: str) -> bytes | None:
+    """Return a record's newest version that is no withdrawal. This blocks."""
+    versions = reversed(chart.versions(record).items())
+    return next((version for version, each in versions if each.facts and not each.facts.withdrawn), None)
 
 
 async def _withdraw_lost(

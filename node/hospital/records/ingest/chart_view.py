@@ -236,6 +236,23 @@ class IngestRecordLookup:
         found = (each for each in self._listed([("name", name)]) if each.newest.address.name == name)
         return next((each.record for each in found if each.record != beside), "")
 
+    def with_content_of(self, version: bytes) -> list[VersionedRecord]:
+        """Return the other records that have or had the content of a version, except erased ones."""
+        known = self._fact_store.find(version)
+        if known is None or known.facts is None:
+            return []
+        content = known.facts.content
+        first = self._fact_store.first_of(version)
+        others = (each for each in self._listed([("content", content)]) if each.record != first and not each.is_erased)
+        return [each for each in others if any(one.content == content for one in each.versions)]
+
+    def current_copies(self, version: bytes) -> tuple[bytes, ...]:
+        """Return the newest versions of other records that have the content of a version, and are not withdrawn."""
+        known = self._fact_store.find(version)
+        content = known.facts.content if known and known.facts else None
+        equal = (each for each in self.with_content_of(version) if each.newest.content == content)
+        return tuple(newest for each in equal for newest in self.current(each.record))
+
     def containing(self, medicine: str) -> list[VersionedRecord]:
         """Return the records into which the Medication with this name was inserted."""
         found = self._listed([("follows", self.digest(to_relative_reference(medicine)))])

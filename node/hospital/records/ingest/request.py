@@ -151,6 +151,8 @@ class IngestResult(msgspec.Struct, frozen=True, kw_only=True):
         inherited: the labels that it got from other records.
         converts: it is an original, from which the node derives records.
         duplicate_of: another record of the patient that has the same content.
+        current_copies: other records that still have the content that was corrected or withdrawn.
+        closed_copies: the copies of a misfiled record that were closed with it.
     """
 
     deposited: UploadedRecord | None
@@ -165,6 +167,8 @@ class IngestResult(msgspec.Struct, frozen=True, kw_only=True):
     moved_from: str = ""
     duplicate_of: bytes | None = None
     converts: bool = False
+    current_copies: tuple[bytes, ...] = ()
+    closed_copies: tuple[str, ...] = ()
 
 
 PIECE_BYTES = 1 << 20

@@ -487,6 +487,7 @@ class IngestService:
     ) -> IngestResult:
         known = self._components.fact_store
         first = known.first_of(metadata.amends or made.record)
+        copies = tuple[bytes, ...]()
         if metadata.amends:
             denied = {*metadata.not_about} - {*metadata.categories, *metadata.sensitivities}
             await in_thread(self._components.classification_reviewer.denied.keep, metadata.amends, denied)
@@ -494,6 +495,8 @@ class IngestService:
                 await self._storing.execute(
                     await in_thread(lambda: plan_label_propagation(IngestRecordLookup(known, metadata.patient), first))
                 )
+                chart_records = await in_thread(IngestRecordLookup, known, metadata.patient)
+                copies = await in_thread(chart_records.current_copies, metadata.amends)
         if metadata.amends is None:
             answer = "different"
         elif metadata.withdraws:
@@ -509,6 +512,7 @@ class IngestService:
             guesses=guesses,
             converts=ConversionRoleFlags.ORIGINAL in metadata.role,
             duplicate_of=None if metadata.amends else next(filterfalse(known.is_erased, twins.equal), None),
+            current_copies=copies,
         )
 
     async def _take_stream(
