@@ -29,6 +29,7 @@ from node.hospital.vault.folder import PrivateFolder
 from node.ledger.contracts.entries import (
     MEMBER_NAMES,
     MEMBERS,
+    MOVES,
     PEOPLE,
     STUDIES,
     Practitioner,
@@ -149,9 +150,19 @@ class StaffListService(Worker[str]):
         return kept.content if kept else StaffList(self._custodian.chain_id, member, 0, "", "", ())
 
     def name_of(self, practitioner: bytes, member: str) -> str | None:
-        """Return the name that the member which enrolled a practitioner, or its successor, gives them; or None."""
+        """Return the name that the member which enrolled a practitioner gives them; or None.
+
+        Until it gives one, somebody who has moved keeps the name from the hospital before. Otherwise their earlier
+        reads, and patients' blocks of them, would lose it.
+        """
+        if name := self._listed_name(practitioner, member):
+            return name
+        move = MOVES.get(self._context.state, practitioner)
+        return self._listed_name(practitioner, move.before) if move else None
+
+    def _listed_name(self, key: bytes, member: str) -> str | None:
         lists = (self._kept.get(each) for each in (latest_successor_or_self(member, self._context.state), member))
-        return next((kept.names[practitioner] for kept in lists if kept and practitioner in kept.names), None)
+        return next((kept.names[key] for kept in lists if kept and key in kept.names), None)
 
     async def adopt(self, signed: bytes) -> None:
         """Add the names from a predecessor's list that this member's list lacks.
@@ -166,23 +177,26 @@ class StaffListService(Worker[str]):
     async def change(self, hospital: str | None, contact: str | None, names: Mapping[bytes, str]) -> StaffList:
         """Change this member's list, sign it, and announce it to the others. An empty name removes a person.
 
+        Of somebody who has moved away, the name can only be removed.
+
         Raises:
             StaffListError: a person is not a practitioner of this member, or the list is too long.
             VaultFullError: the disk is full, and nothing changed.
         """
         member = self._custodian.member
         state = self._context.state
-        for did in names:
+        for did, name in names.items():
             person = PEOPLE.get(state, did)
             if not isinstance(person, Practitioner):
                 raise StaffListError("identity.not_practitioner", "a staff list names practitioners only")
-            if not is_member_or_successor(member, person.member, state):
+            is_removal = not name and self._listed_name(did, member) is not None
+            if not is_removal and not is_member_or_successor(member, person.member, state):
                 raise StaffListError("identity.other_member", f"{person.member} enrolled this person, not {member}")
         return await self._store(hospital, contact, names)
 
     def about_study(self, study: bytes, member: str) -> dict[str, str | None]:
         """Return the texts with which the member that leads a study describes it. A missing one is None."""
-        return {name: self.name_of(_study_key(study, name), member) for name in STUDY_TEXTS}
+        return {name: self._listed_name(_study_key(study, name), member) for name in STUDY_TEXTS}
 
     async def describe_study(self, study: bytes, texts: Mapping[str, str]) -> None:
         """Change some of the ``STUDY_TEXTS`` of a study. An empty text removes one.
@@ -199,7 +213,7 @@ class StaffListService(Worker[str]):
     def objection(self, study: bytes, entry: StudyEntry, board: bytes) -> str | None:
         """Return why a board has not approved a version of a study, or has stopped it. Its hospital's list has that."""
         person = PEOPLE.get(self._context.state, board)
-        return self.name_of(_objection_key(study, entry, board), person.member) if person else None
+        return self._listed_name(_objection_key(study, entry, board), person.member) if person else None
 
     async def object_to_study(self, study: bytes, entry: StudyEntry, board: bytes, reason: str) -> None:
         """Publish the reason of one of this member's ethics boards.

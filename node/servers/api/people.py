@@ -6,8 +6,8 @@ attests a guardian. ``KeyRecoveryRoutes`` and ``KeyBackupRoutes`` help patients 
 
 * A person keeps their DID when their key changes, and the later key also finds them (``speaker``).
 * The ledger has no names. Each member names its practitioners in its *staff list*, and only the enrolling member's list
-  counts. A caller gets the names of people whom they deal with, and a few more a day when ``choosing`` one for a
-  consent.
+  counts, or after a move the previous one's. A caller gets the names of people whom they deal with, and a few more a
+  day when ``choosing`` one for a consent.
 * A caller who is not close to a patient gets at most her keys and hospitals, which they need to encrypt for her.
 * A *link* is a patient's statement that another DID is hers too. It is encrypted, so a member knows ``other`` only if
   she has told it.
