@@ -14,11 +14,12 @@ from msgspec.structs import replace
 
 from caretrace.client.outbox import Outbox
 from caretrace.protocol.consent import ChangeCareTeam, Revoke
+from caretrace.protocol.ids import IdKind
 from caretrace.protocol.people import RotateKey
 from caretrace.protocol.study import ResearchRule, SetResearchRule
 from caretrace.protocol.transaction import METHODS, is_lasting
 from tests.support.lying_node import Lie, lying_node
-from tests.support.operated_nodes import Operated
+from tests.support.operated_nodes import Operated, operated
 from tests.support.source_tree import ROOT
 
 pytestmark = [pytest.mark.usefixtures("unhurried"), pytest.mark.slow]
@@ -458,3 +459,17 @@ def test_commands_at_the_same_time_store_one_exclusion(network: Operated, tmp_pa
         stored = set(threads.map(lambda new: Outbox(tmp_path / "outbox").add(new).name, calls))
 
     assert len(stored) == 1
+
+
+def test_a_withdrawal_that_cannot_be_signed_without_the_node_speaks_of_no_transaction(tmp_path: Path) -> None:
+    with operated(tmp_path, version=8) as network:
+        network.ask("key", "new", "pia", "--no-passphrase")
+        network.ask("patient", "register", "--as", "pia", *NORTH)
+        with stopped(network):
+            short, whole = (
+                network.run("study", "withdraw", study, "--as", "pia", *NORTH, *BRIEFLY).output
+                for study in ("s-mfrgg", IdKind.STUDY.id(bytes(32)))
+            )
+
+        assert ("Nothing was signed" in short, "outbox drop" in short) == (True, False)
+        assert ("outbox drop" in whole, len(waiting(network))) == (True, 1)
