@@ -274,11 +274,11 @@ def with_overlapping_consents(session: Session, ended: CommandResult, kind: _Kin
         others = _in_force(session, shown.patient, signer, kind)
         if kind == "consent" and shown.provision.studies:
             ended = _with_research_rule(session, ended, shown.patient, shown.provision.studies)
+        people = set(grantees(shown.provision))
+        same = [each for each in others if not people or not each.to or _name_one_person(session, people, each)]
     except CareTraceError as error:
         # It has ended, so an error here must not look as if it had not.
         return replace(ended, note=f"unknown whether another {kind} is about the same people: {error.message}")
-    people = set(grantees(shown.provision))
-    same = [each for each in others if not people or not each.to or people & set(each.to)]
     told = replace(ended, fields=ended.fields | {_STILL[kind]: [each.fields for each in same]})
     if same:
         listed = _with_endings(_LEFT[kind][1], _rows_of_consents(session, same, kind))
@@ -289,6 +289,20 @@ def with_overlapping_consents(session: Session, ended: CommandResult, kind: _Kin
     if kind == "consent" and "share" in shown.provision.actions:
         told = replace(told, note="\n".join(filter(None, (told.note, _about_copies(session)))))
     return told
+
+
+def _name_one_person(session: Session, people: set[str], other: _Rule) -> bool:
+    """Tell whether a rule is about one of these people. An exclusion follows a practitioner to their linked DIDs."""
+    if not people.isdisjoint(other.to):
+        return True
+    if other.rule.kind != "exclusion":
+        return False
+    # Imported late: few commands need it.
+    from caretrace.client.recipients import with_former_dids
+
+    # A link to another hospital may be stated on one side only.
+    ours, theirs = ({did for each in some for did in with_former_dids(session, each)} for some in (people, other.to))
+    return not (ours.isdisjoint(other.to) and theirs.isdisjoint(people))
 
 
 def _about_copies(session: Session) -> str:

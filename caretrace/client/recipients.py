@@ -10,6 +10,7 @@ study. A patient who revokes may believe that nobody there can read any more. So
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
+from functools import cache, partial
 from itertools import chain, filterfalse
 from typing import Literal
 
@@ -163,6 +164,43 @@ def find_wider_consents(session: Session, patient: str, consent_id: str) -> list
     return [old for old in grants.values() if _overlaps(old.provision, new.provision) and _gives_more(old, new)]
 
 
+def find_exclusions_of_recipients(session: Session, patient: str, consent_id: str) -> list[Consent]:
+    """Return the exclusions in force that name a recipient of a consent, or a group that includes the recipient.
+
+    An exclusion of one person beside a consent to their hospital is none of them. Nor is one that names nobody.
+    """
+    rules = call_operation(session, CONSENTS, OfPatient(patient))[0].consents
+    exclusions = [
+        rule
+        for rule in rules
+        if rule.kind == "exclusion" and rule.status in ("active", "pending") and _named_actors(rule.provision)
+    ]
+    if not exclusions:
+        return []
+    granted = (actor for rule in rules if rule.id == consent_id for actor in _permitted_actors(rule.provision))
+    # A study's exclusion has a warning of its own.
+    recipients = [actor for actor in granted if not IdKind.STUDY.is_id(actor)]
+    paths = cache(partial(_staff_paths, session))
+    aliases = cache(partial(with_former_dids, session))
+
+    def includes(provision: Provision, recipient: str) -> bool:
+        named = _named_actors(provision)
+        groups = {path for actor in named for path in paths(actor)}
+        linked = {path for did in aliases(recipient) - {recipient} for path in paths(did)}
+        is_in_group = any(_is_part_of(path, group) for path in paths(recipient) for group in groups)
+        return is_in_group or not linked.isdisjoint(groups)
+
+    def keeps_out(provision: Provision, recipient: str) -> bool:
+        return includes(provision, recipient) and not any(includes(inner, recipient) for inner in provision.provisions)
+
+    return [rule for rule in exclusions if any(keeps_out(rule.provision, each) for each in recipients)]
+
+
+def with_former_dids(session: Session, actor: str) -> set[str]:
+    """Return an actor and, for a practitioner, the other DIDs whose exclusions apply to them."""
+    return {actor, *(fetch_person(session, actor).former_dids or ())} if is_did(actor) else {actor}
+
+
 def may_read_by_research_rule(session: Session, patient: str, recipient: str) -> bool:
     """Tell whether a patient's rule permits a study, or one of a researcher. A rule that the node cannot open may."""
     is_study = IdKind.STUDY.is_id(recipient)
@@ -186,9 +224,12 @@ def _grants_in_force(session: Session, chart: str) -> list[Consent]:
     return [rule for rule in page.consents if rule.kind == "consent" and rule.status in ("active", "pending")]
 
 
+def _named_actors(provision: Provision) -> tuple[str, ...]:
+    return (*provision.practitioners, *provision.members, *provision.roles, *provision.care_teams, *provision.studies)
+
+
 def _permitted_actors(provision: Provision, inherited: tuple[str, ...] = (EVERYONE,)) -> set[str]:
-    named = (*provision.practitioners, *provision.members, *provision.roles, *provision.care_teams, *provision.studies)
-    actors = named or inherited
+    actors = _named_actors(provision) or inherited
     if provision.effect == "permit":
         return set(actors)
     return {actor for inner in provision.provisions for actor in _permitted_actors(inner, actors)}

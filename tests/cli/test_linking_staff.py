@@ -254,3 +254,51 @@ def test_a_practitioners_trail_shows_a_link_as_neither_an_enrolment_nor_a_revoca
 
     assert actions("eric") == ["enrol-practitioner", "revoke-practitioner", "set-former-dids"]
     assert actions("eric-2") == ["enrol-practitioner", "set-former-dids"]
+
+
+def test_a_grant_names_the_block_that_keeps_its_recipient_out_also_under_another_key(staff):
+    staff.enrol("eric-2", "--same-as", "eric")
+    staff.enrol("carl")
+    staff.enrol("wes", node="west")
+    staff.enrol("wilma", node="west")
+    staff.run("consent", "exclude", "--patient", "pia", "--to", "west", "--except", "wilma")
+    staff.run("consent", "exclude", "--patient", "pia", "--category", "genetics")
+
+    def is_warned(to):
+        said = staff.run("consent", "grant", "--patient", "pia", "--to", to, "--purpose", "TREAT")
+        return "caretrace consent end-exclusion x-" in said
+
+    warned = [to for to in ("eric", "eric-2", "carl", "south", "wes", "wilma", "west") if is_warned(to)]
+
+    assert warned == ["eric", "eric-2", "wes", "west"]
+
+
+@pytest.mark.parametrize(("ended", "left"), [("eric", "at-west"), ("at-west", "eric")])
+def test_the_end_of_a_block_names_the_block_of_the_same_persons_other_key(staff, ended, left):
+    staff.enrol("at-west", "--same-as", "eric", node="west")
+    staff.enrol("carl")
+    about = ("--patient", "pia", "--node", "north")
+    (first, *_) = staff.network.ask("consent", "list", *about)["consents"]
+    blocks = {"eric": first["consent"]}
+    for who in ("at-west", "carl"):
+        blocks[who] = staff.network.ask("consent", "exclude", "--to", who, *about)["exclusion"]
+
+    result = staff.network.ask("consent", "end-exclusion", blocks[ended], *about)
+
+    assert [each["exclusion"] for each in result["still_excluded"]] == [blocks[left]]
+
+
+def test_a_physician_who_moves_keeps_the_name_which_the_old_hospital_can_only_remove(staff):
+    assert not staff.reads("eric")
+
+    def names():
+        trail = staff.network.ask("audit", "patient", "pia", "--node", "south")["entries"]
+        person = staff.network.ask("practitioner", "show", "eric", "--node", "south")
+        return [entry["actor_name"] for entry in trail if entry["actor"] == person["did"]], person["name"]
+
+    staff.run("practitioner", "enrol", "eric", "--role", "physician", node="west")
+    assert names() == (["Dr. Eric Ex"], "Dr. Eric Ex")
+
+    assert "identity.other_member" in staff.run("staff", "name", "eric", "Somebody Else", exit_code=4)
+    staff.run("staff", "name", "eric", "")
+    assert names() == ([None], None)

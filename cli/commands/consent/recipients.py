@@ -4,11 +4,19 @@ from dataclasses import asdict
 
 from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.lookup import find_signer_and_patient
-from caretrace.client.recipients import EVERYONE, OtherGround, RevokedConsents, find_wider_consents, revoke_consents_to
+from caretrace.client.recipients import (
+    EVERYONE,
+    OtherGround,
+    RevokedConsents,
+    find_exclusions_of_recipients,
+    find_wider_consents,
+    revoke_consents_to,
+)
 from caretrace.client.session import Session
 from cli.command import CommandResult
+from cli.consent_text import format_consent_sentence
 from cli.layout import printable, short_id
-from cli.lookup import wallet_with_display_names
+from cli.lookup import practitioners_in, wallet_with_display_names
 from cli.summary import StatusMark, Summary, format_count
 from cli.transaction_summaries import format_receipt_details
 
@@ -84,4 +92,20 @@ def describe_wider_consents(session: Session, patient: str, consent_id: str) -> 
         return [f"unknown whether an earlier consent gives them more ({error.code})"]
     return [
         f"an earlier consent gives them more, and stays. To end it: caretrace consent revoke {old.id}" for old in wider
+    ]
+
+
+def describe_exclusions_of_recipients(session: Session, patient: str, consent_id: str) -> list[str]:
+    """Return a warning about each exclusion that a new consent might seem to lift."""
+    try:
+        exclusions = find_exclusions_of_recipients(session, patient, consent_id)
+        named = (did for each in exclusions for did in practitioners_in(each.provision))
+        wallet = wallet_with_display_names(session, named)
+    except CareTraceError as error:
+        # The new consent is in force, so the command must not fail.
+        return [f"unknown whether an exclusion keeps them out ({error.code})"]
+    return [
+        f"An exclusion overrides this consent: {format_consent_sentence(wallet, each)} "
+        f"To end it: caretrace consent end-exclusion {each.id}"
+        for each in exclusions
     ]
