@@ -11,6 +11,7 @@ names it: its series and its number in it. A *holding* is loose stock, a contain
 | ``dispensing`` | acts on single packs: dispenses them, takes them back, quarantines and recalls them |
 | ``recipients``, ``recipient_store`` | the one record of who got an item |
 | ``off_ledger`` | records recipients without a transaction: of unverified packs, of a ward's goods, and past ones |
+| ``late_dispensings`` | takes such a pack out of the ledger's stock, also after an outage |
 | ``labels`` | reads product numbers, and compares lots |
 | ``opened_packs`` | records the patients who got parts of one pack |
 | ``implants``, ``implant_sharing`` | lists implants and decides who is named, and tells them to other hospitals |

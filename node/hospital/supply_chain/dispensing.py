@@ -142,15 +142,16 @@ class DispensingService:
 
         return await self._submit_dispensing(held, entry, given_s, note)
 
-    async def report(self, item: GivenItem, commit_waiter: CommitWaiter) -> Submission:
-        """Take a pack out of the stock that is already recorded for a patient.
+    async def report(self, item: GivenItem, commit_waiter: CommitWaiter, given_s: int | None) -> Submission:
+        """Take a pack out of the stock that is already recorded for a patient, as of ``given_s`` or else now.
 
         Raises:
             SupplyChainError: the ledger keeps it in stock. The entry stays.
         """
         salt = random(SALT_BYTES)
         committed = replace(item, commitment=patient_commitment(item.patient, salt), salt=salt)
-        submitted = await self._submit_dispensing(self._stock.holding_of(item.unit), committed, self._submitter.now_s)
+        held = self._stock.holding_of(item.unit)
+        submitted = await self._submit_dispensing(held, committed, given_s or self._submitter.now_s)
         await commit_waiter.wait_for(submitted.transaction)
         await in_thread(self._recipients.bind, committed)
         return submitted
@@ -216,7 +217,7 @@ class DispensingService:
         self._check_local_records(pack, unit)
 
     def _check_local_records(self, pack: Pack, unit: LedgerUnitId) -> None:
-        if self._recipients.of_unit(unit) or self._recipients.implant_of_unit(unit):
+        if self._recipients.keeping_out_of_stock(unit):
             raise SupplyChainError(
                 "product.already_dispensed", f"{pack} of {pack.gtin} is recorded for a patient", "serial"
             )

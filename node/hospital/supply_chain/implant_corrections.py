@@ -14,7 +14,6 @@ so it needs the successor unchanged. Example: a hip is moved from Rosa to Ruth, 
 be undone only after the removal is. So a serial number never has two patients, and is never lost between them.
 """
 
-import logging
 from datetime import date
 
 from msgspec.structs import replace
@@ -23,18 +22,17 @@ from caretrace.protocol.product import unit_id
 from caretrace.protocol.product_state import UNITS
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
-from node.hospital.supply_chain.dispensing import DispensingService, PharmacistActionRecorder
+from node.hospital.supply_chain.dispensing import PharmacistActionRecorder
 from node.hospital.supply_chain.labels import PackLabel
+from node.hospital.supply_chain.late_dispensings import LateDispensingWorker
 from node.hospital.supply_chain.lot_stock import LotStockLocator
 from node.hospital.supply_chain.operations import PackOperationUndoService
 from node.hospital.supply_chain.recipient_store import GivenItem, ImplantCorrection
 from node.hospital.supply_chain.recipients import RecipientRegister, current
 from node.hospital.supply_chain.sending import CommitWaiter
-from node.hospital.supply_chain.stock import Pack, StockLocator, SupplyChainError
+from node.hospital.supply_chain.stock import Pack, SupplyChainError
 from node.ledger.contracts.product import UNDO_DAYS
 from node.ledger.contracts.protocol import version_in_force
-
-log = logging.getLogger("caretrace.trade")
 
 _DAY_MS = 86_400_000
 
@@ -56,19 +54,17 @@ class ImplantCorrectionService:
         self,
         context: MemberContext,
         recipients: RecipientRegister,
-        stock: StockLocator,
         lots: LotStockLocator,
         handovers: PharmacistActionRecorder,
-        dispensing: DispensingService,
+        late_dispensings: LateDispensingWorker,
         undo_service: PackOperationUndoService,
         commit_waiter: CommitWaiter,
     ) -> None:
         self._context = context
         self._recipients = recipients
-        self._stock = stock
         self._lots = lots
         self._handovers = handovers
-        self._dispensing = dispensing
+        self._late_dispensings = late_dispensings
         self._undo_service = undo_service
         self._commit_waiter = commit_waiter
 
@@ -125,12 +121,7 @@ class ImplantCorrectionService:
     async def undo(self, item: GivenItem) -> None:
         """Give a device back to the patient of a corrected entry, and take it out of the stock again."""
         restored = await in_thread(self._restore, item)
-        is_in_stock = restored.series and not restored.commitment and self._stock.find(restored.unit)
-        if is_in_stock and self._handovers.is_connected():
-            try:
-                await self._dispensing.report(restored, self._commit_waiter)
-            except SupplyChainError as error:
-                log.warning("a patient has a device of %s that the ledger keeps in stock: %s", item.gtin, error)
+        await self._late_dispensings.report(restored)
 
     def _restore(self, item: GivenItem) -> GivenItem:
         store = self._recipients.store

@@ -156,6 +156,10 @@ class RecipientRegister:
         implants = (each for each in self._own_packs(self.resolved(self.store.of_unit(unit))) if each.is_implant)
         return next((each for each in implants if each.is_removed or current([each])), None)
 
+    def keeping_out_of_stock(self, unit: LedgerUnitId) -> GivenItem | None:
+        """Return the entry by which somebody has a unit, or had it as an implant until its removal."""
+        return self.of_unit(unit) or self.implant_of_unit(unit)
+
     def with_serial(self, label: PackLabel) -> GivenItem | None:
         """Return who has the item with a serial number from this member, or else has returned an unverified one."""
         if not label.serial:
@@ -265,7 +269,7 @@ class RecipientRegister:
     def bind(self, committed: GivenItem) -> None:
         """Give a unit's entry the commitment that the ledger has accepted. It may have been corrected meanwhile."""
         with self.store.changing:
-            if item := self.of_unit(committed.unit):
+            if item := self.keeping_out_of_stock(committed.unit):
                 self.store.change(update=[replace(item, commitment=committed.commitment, salt=committed.salt)])
 
     def end(self, items: Iterable[GivenItem], how: Literal["returned", "cancelled"], by: bytes = b"") -> None:

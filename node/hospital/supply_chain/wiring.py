@@ -15,6 +15,7 @@ from node.hospital.supply_chain.implant_corrections import ImplantCorrectionServ
 from node.hospital.supply_chain.implant_sharing import ImplantSharing
 from node.hospital.supply_chain.implants import ImplantRegistry
 from node.hospital.supply_chain.inventory import InventoryQueries, QuarantineQueries
+from node.hospital.supply_chain.late_dispensings import LateDispensingWorker
 from node.hospital.supply_chain.local_recalls import LocalRecallStore
 from node.hospital.supply_chain.lost_arrivals import LostArrivalWorker
 from node.hospital.supply_chain.lot_stock import LotStockLocator
@@ -93,16 +94,18 @@ class SupplyChainComponents:
         self.handovers = PharmacistActionRecorder(
             context, self.stock_store, self.stock, self.dispensing, self.undo_service, self.commit_waiter, recipients
         )
+        self.late_dispensings = LateDispensingWorker(
+            context, self.stock, recipients, self.dispensing, self.handovers, self.commit_waiter
+        )
         self.deliveries = PartnerMessageWorker(context, self.stock_store, self.stock, self.lists)
         self.reports = RecallReportWorker(context, self.stock_store, self.stock, self.deliveries, recipients)
         self.implants = ImplantRegistry(context, recipients, finder, self.stock_store.catalog)
         self.implant_corrections = ImplantCorrectionService(
             context,
             recipients,
-            self.stock,
             self.lot_stock,
             self.handovers,
-            self.dispensing,
+            self.late_dispensings,
             self.undo_service,
             self.commit_waiter,
         )
@@ -153,6 +156,7 @@ class SupplyChainComponents:
             self.recalls,
             self.packaging_recalls,
             self.handovers,
+            self.late_dispensings,
             self.lost_arrivals,
             self.outbox,
         )

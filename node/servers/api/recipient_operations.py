@@ -21,8 +21,6 @@ Example: the pharmacy issues a pack to a ward, which is a transaction. The ward 
 only the register. An undo of that second step also needs no transaction, because the pack does not return to the stock.
 """
 
-import logging
-
 from msgspec.structs import replace
 
 from caretrace.operations import goods
@@ -35,8 +33,6 @@ from node.hospital.supply_chain.stock import Pack, SupplyChainError, check_expir
 from node.hospital.supply_chain.wiring import SupplyChainComponents
 from node.servers.api.product_operations import ISSUED_MAX, dispense_from_stock, submit_operation, undo_on_ledger
 from node.servers.api.responses import parse_did_param
-
-log = logging.getLogger("caretrace.trade")
 
 ToPatient = goods.Dispense | goods.Implant
 
@@ -219,14 +215,7 @@ async def _record_past(label: PackLabel, recipient: GivenItem, trade: SupplyChai
     packs = await in_thread(trade.packaging.with_contents, [Pack(label.gtin, label.serial)]) if label.serial else []
     labels = [label, *(PackLabel(each.gtin, None, each.serial) for each in packs[1:])]
     items = [await in_thread(trade.off_ledger.record_fact, each, recipient) for each in labels]
-    submitted = []
-    for item in items:
-        if item.series and trade.stock.find(item.unit) and trade.handovers.is_connected():
-            try:
-                submitted.append(await trade.dispensing.report(item, trade.commit_waiter))
-            except SupplyChainError as error:
-                log.warning("a patient has a pack of %s that the ledger keeps in stock: %s", label.gtin, error)
-    return submitted
+    return [submitted for item in items for submitted in await trade.late_dispensings.report(item)]
 
 
 # --- Parts of a pack --------------------------------------------------------------------------------------------------

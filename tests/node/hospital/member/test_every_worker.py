@@ -32,7 +32,9 @@ from node.hospital.records.store.part_links import load_whole_part_links
 from node.hospital.records.store.scrubbing import VaultScrubber
 from node.hospital.research.study import ParticipantCountWorker
 from node.hospital.sso.users import ReadConfirmationBatcher
+from node.hospital.supply_chain.labels import PackLabel
 from node.hospital.supply_chain.operations import ShippingAgreement
+from node.hospital.supply_chain.recipient_store import GivenItem
 from node.hospital.supply_chain.stock import Pack
 from node.ledger.contracts.entries import RECORDS
 from node.settings.home import Home
@@ -473,6 +475,14 @@ async def handovers(world, trial):
     await world.commission(["1"])
     await trial.begin(world.nodes["north"], lambda node: [node.supply_chain.handovers])
     await world.houses["north"].handovers.give(Pack(GTIN, "1"), BEN.key, None, world.chain.time_s, later=True)
+    return lambda: calls(world.chain, "product.dispense")
+
+
+@case(traders)
+async def late_dispensings(world, trial):
+    await world.commission(["1"])
+    await trial.begin(world.nodes["north"], lambda node: [node.supply_chain.late_dispensings])
+    world.houses["north"].off_ledger.record_fact(PackLabel(GTIN, LOT, "1"), GivenItem(patient=PIA.key))
     return lambda: calls(world.chain, "product.dispense")
 
 
