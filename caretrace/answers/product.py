@@ -265,6 +265,10 @@ class LotStatus(Struct, kw_only=True):
     sold_to: Omittable[dict[str, int]] = UNSET
     sales_incomplete: Omittable[bool] = UNSET
     """This node lacks blocks in which it may have sold more."""
+    partly_recalled: Omittable[bool] = UNSET
+    """Only single packs are recalled. ``here`` then lists only the patients and wards that got one of them."""
+    packs_level: Omittable[int] = UNSET
+    """The most serious class of the ledger's recalls of single packs, if this node knows it."""
 
 
 class QuarantinedPacks(Struct, kw_only=True):
@@ -446,6 +450,8 @@ class RecallNotice(Struct, kw_only=True):
     reasons: Omittable[list[str]] = UNSET
     entered_as: Omittable[str] = UNSET
     """The ``EnteredRecall`` of which this is just one lot."""
+    packs_level: Omittable[int] = UNSET
+    """As in ``LotStatus``."""
 
 
 class PacksOfLot(Struct, kw_only=True):

@@ -242,8 +242,12 @@ def _lot_summary(session: Session, lot: answers.LotStatus) -> Summary:
         if lot.recalled_at
         else ""
     )
+    if lot.partly_recalled:
+        of_class = f", class {lot.packs_level}" if lot.packs_level else ""
+        recall = f"Some packs of lot {lot.lot} of {lot.gtin} are recalled{of_class}."
     parts = [
         _lot_here(session, lot.here, is_counted=bool(lot.maker)) if lot.here else "",
+        "Only those who got a recalled pack are listed." if lot.partly_recalled and lot.here else "",
         format_table(["DELIVERED TO", "PACKS"], (lot.sold_to or {}).items(), ""),
         "Sales may be missing: this node lacks some blocks since the lot was made." if lot.sales_incomplete else "",
         format_table(

@@ -224,6 +224,9 @@ class InventoryQueries:
                 shown.level = recall.level
                 shown.recaller = shown.recaller or self._member
                 shown.recalled_at = shown.recalled_at or format_time_ms(min(each.time_ms for each in whole))
+        if recall and not shown.recalled:
+            shown.partly_recalled = True
+            shown.packs_level = self._finder.level_of_packs(recall) or msgspec.UNSET
         return shown
 
     def _here(self, gtin: str, lot: str) -> answers.LotHere:

@@ -2,7 +2,7 @@
 
 import logging
 
-from caretrace.protocol.product import lot_id
+from caretrace.protocol.product import LotRecalled, lot_id
 from caretrace.protocol.product_state import LOTS, SERIES
 from node.hospital.supply_chain.labels import normalise_lot, shorter_lots
 from node.hospital.supply_chain.local_recalls import Involvement, LocalRecall, LocalRecallStore
@@ -51,6 +51,17 @@ class RecallFinder:
         level = entry.level if entry else None
         recall = LotRecall(gtin, lot, level, series, [*dict.fromkeys(filter(None, reasons))], local)
         return recall if recall.level or recall.has_recalled_packs else None
+
+    def level_of_packs(self, recall: LotRecall) -> int | None:
+        """Return the most serious class of the ledger's recalls of single packs; None if its block may be missing."""
+        recalled = {name for name, series in recall.series.items() if series.recalled}
+        if recall.ledger_level or not recalled or self._ledger.history_from > 1:
+            return None
+        places = self._ledger.trail(lot_id(recall.gtin, recall.lot))
+        events = (event for place in places for event in self._ledger.outcome(*place).events)
+        recalls = [each for each in events if isinstance(each, LotRecalled) and each.series in recalled]
+        # A series may have been recalled under another lot number, which was corrected since.
+        return min(each.level for each in recalls) if {each.series for each in recalls} == recalled else None
 
     def recalls_about(self, gtin: str, lot: str, is_verified: bool) -> list[LotRecall]:
         """Return the recalls of an item's lot. Only the ledger can confirm where a scanned lot ends."""

@@ -158,6 +158,7 @@ class RecallTaskList:
             unnamed=here.unnamed,
             product=self._stock_store.catalog.product(recall.gtin),
             reasons=recall.reasons or UNSET,
+            packs_level=self._finder.level_of_packs(recall) or UNSET,
         )
         if len(recall.local) == 1 and not (recall.ledger_level or recall.has_recalled_packs):
             notice.entered_as = recall.local[0].id

@@ -249,6 +249,7 @@ export default {
   'receiving.quarantined': '{count} in Quarantäne',
   'receiving.allQuarantined': 'Diese Ware ist als fehlend oder verdächtig gemeldet. Der Hersteller entscheidet darüber.',
   'recalls.class': 'Rückruf, Klasse {level}',
+  'recalls.classOfPacks': 'Rückruf einzelner Packungen, Klasse {level}',
   'recalls.ofPacks': 'Rückruf einzelner Packungen',
   'recalls.shelf': 'Noch in Ihrem Bestand: {serials}',
   'recalls.shelfOfLot': { one: 'Eine Packung ist noch in Ihrem Bestand.', other: '{count} Packungen sind noch in Ihrem Bestand.' },

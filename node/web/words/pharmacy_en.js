@@ -249,6 +249,7 @@ export default {
   'receiving.quarantined': '{count} in quarantine',
   'receiving.allQuarantined': 'These goods are reported missing or suspect. Their manufacturer decides about them.',
   'recalls.class': 'Recall, class {level}',
+  'recalls.classOfPacks': 'Recall of single packs, class {level}',
   'recalls.ofPacks': 'Recall of single packs',
   'recalls.shelf': 'Still in your stock: {serials}',
   'recalls.shelfOfLot': { one: 'One pack is still in your stock.', other: '{count} packs are still in your stock.' },

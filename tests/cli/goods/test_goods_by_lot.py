@@ -156,6 +156,20 @@ def test_no_serial_number_is_invented_for_an_implant_and_a_recall_of_any_finds_i
     assert implants(network, "north") == []
 
 
+def test_a_lot_says_that_some_packs_are_recalled_although_none_of_them_is_in_stock(network: Operated) -> None:
+    of_lot = ("--gtin", GTIN, "--lot", LOT)
+    product(network, "north", "dispense", *of_lot, "--serial", "0003", *PATIENT)
+    assert "partly_recalled" not in product(network, "north", "lot", *of_lot)
+
+    product(network, "north", "recall", *of_lot, "--serial", "0003", "--class", "1")
+
+    shown = on_screen(network, f"product lot --gtin {GTIN} --lot {LOT} --node north")
+    assert f"✗ Some packs of lot {LOT} of {GTIN} are recalled, class 1." in shown
+    assert "Only those who got a recalled pack are listed." in shown
+    lot = product(network, "north", "lot", *of_lot)
+    assert (lot["recalled"], lot["partly_recalled"], lot["packs_level"]) == (False, True, 1)
+
+
 def test_a_code_without_its_serial_number_gets_the_state_of_the_lot_and_is_never_genuine(network: Operated) -> None:
     recall = ("recall", "--gtin", GTIN, "--lot", LOT)
 

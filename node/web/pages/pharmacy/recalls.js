@@ -24,6 +24,7 @@ import { recallForm } from './recall_form.js';
  * @property {import('./goods.js').Product | null} product
  * @property {string} lot
  * @property {number | null} level
+ * @property {number} [packs_level]
  * @property {string[]} [reasons]
  * @property {string[]} shelf
  * @property {number} recalled_packs
@@ -57,7 +58,11 @@ const tasksOf = (recall) => withLots(recall).flatMap(({ tasks }) => tasks);
 /** @param {Recall | EnteredRecall} recall */
 export const openTasks = (recall) => tasksOf(recall).filter(({ done }) => !done).length;
 /** @param {Recall | EnteredRecall} recall */
-export const classOf = ({ level }) => words(level ? 'recalls.class' : 'recalls.ofPacks', { level });
+export function classOf(recall) {
+  if (recall.level) return words('recalls.class', { level: recall.level });
+  const level = 'packs_level' in recall && recall.packs_level;
+  return level ? words('recalls.classOfPacks', { level }) : words('recalls.ofPacks');
+}
 /** @param {Recall} recall */
 export const shelfText = ({ shelf, recalled_packs: count }) =>
   (shelf.length ? words('recalls.shelf', { serials: someOf(shelf) }) : words('recalls.shelfOfLot', { count }));

@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 from contextlib import closing
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -20,8 +21,9 @@ from node.hospital.access_log.anomaly_rules import AnomalyReviewScope
 from node.hospital.access_log.store import AccessLogStorageError
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.supply_chain.serials import placeholder_serials
+from node.ledger.views.rendering import format_time_s
 from testnet.openid_provider import OpenIdProvider
-from tests.support.api_server import services_of
+from tests.support.api_server import services_of, until
 from tests.support.product_ledger import GTIN, LOT
 from tests.support.provisions import provision
 from tests.support.signing_clients import By, letting_people_in
@@ -249,6 +251,47 @@ def test_a_recall_finds_the_patient_of_an_unreported_pack_that_was_booked_out_to
         await pharmacy.recall("0001")
 
         assert (await pharmacy.notices())["recalls"][0]["patients"] == [*FOR_PIA.values()]
+
+    at_the_counter(tmp_path, work)
+
+
+def test_a_device_that_was_implanted_during_an_outage_leaves_the_stock_after_it(tmp_path: Path) -> None:
+    async def work(pharmacy: Pharmacy) -> None:
+        traders = pharmacy.traders
+        trade = pharmacy.services.supply_chain
+        await traders.commission(["0004"])
+        shipment = await traders.ship("north", "west", packs(["0004"]), [])
+        pharmacy.is_connected = False
+        for serial in (*SERIALS, "0004"):
+            assert await pharmacy.act("implants", serial, past=True, **FOR_PIA) == "implanted"
+        assert await pharmacy.act("implants/undo", "0002", **FOR_PIA) == "cannot-say"
+        removed = trade.recipients.of_unit(trade.stock.unit(*packs(["0003"])))
+        trade.implant_corrections.mark_removed(removed, datetime.fromtimestamp(traders.chain.time_s, UTC).date(), b"")
+        implanted_s = traders.chain.time_s
+        await pharmacy.recall("0001")
+        traders.chain.wait(DAY_S)
+
+        pharmacy.is_connected = True
+        for worker in trade.workers:
+            worker.rescan()
+        await until(lambda: [each.packs for each in trade.inventory.held().lots] == [1])
+        await traders.settled(trade.shipping.receive(shipment, accept=True))
+        await until(lambda: [each.packs for each in trade.inventory.held().lots] == [1])
+
+        assert [each.serial for each in trade.recipients.implants_of(PIA.key)] == ["0001", "0004"]
+        assert (await pharmacy.scan("0002"))["answer"] == "genuine"
+        (unusable,) = trade.inventory.lot_status(GTIN, LOT).given_unusable
+        assert unusable.given == format_time_s(implanted_s)
+
+    at_the_counter(tmp_path, work, 3)
+
+
+def test_a_recall_of_single_packs_has_its_most_serious_class(tmp_path: Path) -> None:
+    async def work(pharmacy: Pharmacy) -> None:
+        for serial, level, shown in (("0001", 2, 2), ("0002", 1, 1), ("0003", 3, 1)):
+            await pharmacy.traders.houses["north"].dispensing.recall(GTIN, LOT, packs([serial]), level)
+            (notice,) = (await pharmacy.notices())["recalls"]
+            assert (notice["level"], notice["packs_level"]) == (None, shown)
 
     at_the_counter(tmp_path, work)
 
