@@ -76,6 +76,11 @@ def are_votes_lost(data: Path, node_key: bytes) -> bool:
     return _lost_marker(data, node_key).exists()
 
 
+def why_votes_are_lost(data: Path, node_key: bytes) -> str:
+    """Return the reason that ``mark_votes_lost`` has recorded; empty if there is none."""
+    return _read(_lost_marker(data, node_key))
+
+
 def _lost_marker(data: Path, node_key: bytes) -> Path:
     return vote_log_file(data, node_key).with_suffix(".lost")
 

@@ -18,6 +18,7 @@ from cli.home import format_home_option, running_pid
 from cli.passphrases import CliPassphraseSource
 from cli.progress import Progress
 from cli.service import find_stored_passphrase
+from node.hospital.backup.backups import find_restored_set
 from node.hospital.backup.ledger.keys import load_archive_keys
 from node.hospital.backup.ledger.segments import ARCHIVE_FOLDER
 from node.hospital.backup.sets import BackupFolder
@@ -33,7 +34,7 @@ def require_stopped_home_of_set(backups: BackupFolder, name: str, home: Home) ->
     """Check that an existing home may get the blocks of these backups.
 
     Raises:
-        CareTraceError: its node runs, or it is another member's or network's.
+        CareTraceError: its node runs, it is another member's or network's, or it was restored from another set.
     """
     manifest = backups.load(name)
     if (manifest.member, manifest.chain_id) != (load_config(home, os.environ).name, load_genesis(home).chain_id.hex()):
@@ -41,6 +42,26 @@ def require_stopped_home_of_set(backups: BackupFolder, name: str, home: Home) ->
         raise CareTraceError("home.exists", detail, hint="choose another --home")
     if running_pid(home):
         raise usage_error(f"a node runs in {home.path}", f"caretrace stop {format_home_option(home.path)}")
+    require_same_set(backups, name, home)
+
+
+def require_same_set(backups: BackupFolder, name: str, home: Home) -> None:
+    """Refuse to finish the restore of one set when another is asked for, usually one that was made meanwhile.
+
+    A home with new keys passes, because the newer sets may be its own. So does a folder that ends before the home's
+    set, such as an offline copy from which the home only takes blocks.
+
+    Raises:
+        CareTraceError: the home was restored from another set.
+    """
+    restored = find_restored_set(home, load_config(home, os.environ))
+    if restored and restored != name and (restored in backups.names() or restored < name):
+        detail = f"{home.path} was restored from the backup {restored}, not {name}"
+        hint = (
+            f"to restore {name}, move the content of {home.path} away, and run this command again. "
+            f"To go on with the other one, add --set {restored}"
+        )
+        raise CareTraceError("home.exists", detail, hint=hint)
 
 
 def has_keys_of_backup(home: Home) -> bool:

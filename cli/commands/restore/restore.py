@@ -268,6 +268,8 @@ def _recover(
 
     cold_passphrase = recovery.ask_key_passphrase([cold], cold.name, of_cold)
     begun = recovery.load_restore_progress(home)
+    if begun:
+        ledger.require_same_set(backups, name, home)
     # An earlier command has restored this home, but has not replaced its keys.
     if begun is None and ledger.has_keys_of_backup(home):
         ledger.require_stopped_home_of_set(backups, name, home)

@@ -111,7 +111,7 @@ from node.hospital.vault.tombstones import TombstoneFile
 from node.hospital.vault.vault import Vault, size_without_checksums
 from node.settings.config import BucketSettings, Config, parse_config
 from node.settings.home import Home
-from storage.files import make_folder, mark_votes_lost, rename_durably
+from storage.files import make_folder, mark_votes_lost, rename_durably, why_votes_are_lost
 from storage.sqlite import find_corruption
 
 # --- Creating ---------------------------------------------------------------------------------------------------------
@@ -532,6 +532,7 @@ def _decrypt_record(vault: Vault, data_key: DataKey) -> None:
 
 
 _MARKER = "restoring"
+_RESTORED_FROM = "this home was restored from the backup "
 
 
 @dataclass(frozen=True, slots=True)
@@ -585,13 +586,19 @@ def restore_home(
     if isinstance(config.vault, str) and (count := records - content.ciphertexts) > 0:
         lost[f"{count} of {records} records"] = "there is a data key but no ciphertext"
     node_key = load_key_file(home.key_file).public["node"]
-    mark_votes_lost(home.resolve(config.data), node_key, f"this home was restored from the backup {name}")
+    mark_votes_lost(home.resolve(config.data), node_key, _RESTORED_FROM + name)
     # One sync for everything: an older backup has a file for each of a million records.
     os.sync()
     # Last, so that a home with settings is complete.
     write_private(home.config_file, settings, replace=True)
     (home.path / _MARKER).unlink()
     return RestoredHome(config.name, content.ciphertexts - len(missing), missing | lost, months)
+
+
+def find_restored_set(home: Home, config: Config) -> str | None:
+    """Return the set from which a home was restored; None if it was not, or has had new keys since."""
+    why = why_votes_are_lost(home.resolve(config.data), load_key_file(home.key_file).public["node"])
+    return why.removeprefix(_RESTORED_FROM) if why.startswith(_RESTORED_FROM) else None
 
 
 def restore_file(

@@ -13,11 +13,13 @@ import pyrage
 import pytest
 
 from caretrace.client.errors import CareTraceError
+from cli.commands.restore.recovery import create_restore_progress
 from cli.passphrases import CliPassphraseSource
 from node.hospital.access_log.restore_time import read_restore_time
 from node.hospital.access_log.schemas import MONTH_SCHEMA
 from node.hospital.vault.folder import PrivateFolder
 from node.hospital.vault.vault import Vault
+from node.settings.home import Home
 from tests.support.fixtures.homes_and_founding_fixtures import founded
 from tests.support.lying_node import flipped
 from tests.support.patience import pause
@@ -92,6 +94,45 @@ def test_a_home_is_backed_up_verified_and_restored_by_three_commands(place: Path
     assert "names of staff" in restored.stdout
     assert read_restore_time(place / "other" / "own_log")
     assert (place / "other" / "config.toml").read_bytes() == (place / "north" / "config.toml").read_bytes()
+
+
+@pytest.mark.parametrize("finishing", [("--organisation-key", "north-organisation.key"), ("--ledger",)], ids=" ".join)
+@pytest.mark.parametrize("is_interrupted", [False, True])
+def test_a_repeated_restore_does_not_pass_over_a_newer_backup(
+    place: Path, finishing: tuple[str, ...], *, is_interrupted: bool
+) -> None:
+    create = ("backup", "create", "b", "--to", cheap_key(place), "--home", "north", "--json")
+    restore = ("restore", "b", "--key", "backup.key", *SEALED, "--home", "other", "--json")
+    older = answer_of(caretrace(*create, folder=place))["backup"]
+    answer_of(caretrace(*restore, folder=place))
+    if is_interrupted:
+        create_restore_progress(Home(place / "other"), older, 0, {})
+    pause(1)  # Each backup is named by its second.
+    newer = answer_of(caretrace(*create, folder=place))["backup"]
+
+    error = answer_of(caretrace(*restore, *finishing, folder=place), 1)["error"]
+
+    assert error["code"] == "home.exists"
+    assert f"the backup {older}, not {newer}" in error["message"]
+    assert f"--set {older}" in error["hint"]
+
+
+def test_a_repeated_restore_continues_with_the_backup_that_the_operator_chooses(place: Path) -> None:
+    create = ("backup", "create", "b", "--to", cheap_key(place), "--home", "north", "--json")
+    options = ("--key", "backup.key", *SEALED, "--home", "other", "--json")
+    answer_of(caretrace(*create, folder=place))
+    shutil.copytree(place / "b", place / "offline")
+    pause(1)  # Each backup is named by its second.
+    chosen = answer_of(caretrace(*create, folder=place))["backup"]
+    answer_of(caretrace("restore", "b", *options, folder=place))
+    pause(1)  # Each backup is named by its second.
+    answer_of(caretrace(*create, folder=place))
+
+    continued = answer_of(caretrace("restore", "b", *options, "--ledger", "--set", chosen, folder=place))
+    with_older_archive = answer_of(caretrace("restore", "offline", *options, "--ledger", folder=place))
+
+    assert continued["backup"] == chosen
+    assert with_older_archive["card"]
 
 
 def test_a_backup_without_a_named_key_is_encrypted_to_that_of_the_settings(place: Path) -> None:
