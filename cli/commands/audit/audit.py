@@ -221,6 +221,7 @@ def show_patient_trail(
         )
     query = period_query(**bounds)
     did = find_did(session, who)
+    _require_known(session, did, PATIENT_TRAIL.path(did=did))
     if repeats:
         return show_permit_reuse(session, did, query, form)
     history = AccessReportFetcher(session, did, may_prompt=looks)
@@ -356,9 +357,29 @@ def show_practitioner_trail(
     """
     did = find_practitioner(session, who, of_any_member=True)
     query = period_query(**bounds)
-    trail = _fetch_trail(session, PRACTITIONER_TRAIL.path(did=did), query, without)
+    path = PRACTITIONER_TRAIL.path(did=did)
+    _require_known(session, did, path)
+    trail = _fetch_trail(session, path, query, without)
+    # A patient's trail has other people's acts, so each row must say who has acted.
+    columns = OF_PATIENT if any(each.get("patient") == did for each in trail["entries"]) else OF_PRACTITIONER
     subject = f"{session.wallet.shown(did)}'s trail"
-    return _trail_output(session, trail, form, OF_PRACTITIONER, subject=subject, counts=_format_counts(trail, query))
+    return _trail_output(session, trail, form, columns, subject=subject, counts=_format_counts(trail, query))
+
+
+def _require_known(session: Session, did: str, trail_path: str) -> None:
+    """Refuse a DID of which the ledger knows nothing. Its empty trail would say that nobody has read anything.
+
+    Raises:
+        CareTraceError: the DID is not registered, and has no entries.
+    """
+    try:
+        fetch_person(session, did, only_keys=True)
+    except CareTraceError as error:
+        # Whoever may not look the person up may still see the trail. Its own request reports any other failure.
+        if error.code == "identity.unknown" and not fetch_whole_trail(session, trail_path).entries:
+            detail = f"the ledger of {session.status.member} has no patient or practitioner {did}"
+            hint = "check the DID, and that this node is of the right network and has caught up: caretrace status"
+            raise CareTraceError(error.code, detail, hint=hint, exit_code=Exit.NOT_FOUND) from error
 
 
 def _fetch_trail(session: Session, path: str, query: Query, without: frozenset[str]) -> Json:
@@ -690,6 +711,7 @@ def list_disclosures(
     if by is not None:
         _address(session, by)  # For an unknown member the list would be empty, as if it had disclosed nothing.
     did = find_did(session, who)
+    _require_known(session, did, PATIENT_TRAIL.path(did=did))
     from_s = _six_years_ago() if from_s is None else from_s
     period = period_query(from_s, until_s)
     found = _trail_since(session, did, from_s)

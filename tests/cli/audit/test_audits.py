@@ -257,6 +257,24 @@ def test_a_duration_counts_back(told: Operated) -> None:
     assert told.ask("audit", "patient", "pia", "--from", "30m")["entries"] == []
 
 
+@pytest.mark.parametrize(
+    "view", ["patient", "patient --looks", "patient --repeats", "patient --format csv", "practitioner", "disclosures"]
+)
+def test_a_did_that_the_ledger_does_not_know_has_no_empty_trail(told: Operated, view: str) -> None:
+    stranger = "did:key:z6MkhaXgBZDvotDkL5257faiztiGiC2QtKLGpbnnEGta2doK"
+
+    refused = told.run("audit", *view.split(), stranger)
+
+    assert refused.exit_code == 5
+    assert "identity.unknown" in refused.stderr
+
+
+def test_a_patient_who_is_audited_as_a_practitioner_is_not_shown_as_the_reader(told: Operated) -> None:
+    reads = [row for row in told.run("audit", "practitioner", "pia").stdout.splitlines() if " read " in row]
+
+    assert any("ben" in row for row in reads)
+
+
 def test_a_period_that_ends_before_it_begins_is_no_quiet_one(told: Operated) -> None:
     reversed_period = ("audit", "network", "--from", "1d", "--until", "2d", "--node", "south")
 
