@@ -18,6 +18,7 @@ import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from datetime import UTC, datetime
 from itertools import islice
 from pathlib import Path
@@ -53,6 +54,7 @@ if TYPE_CHECKING:
     from node.runtime.exported_ledger import ExportedLedger
 
 ROWS_PER_TABLE = 1000
+_ACTS = "A row may stand for several entries, such as a read and the listing before it. --verbose shows each entry."
 _LEDGER_FIELDS = [
     field.encode_name for field in msgspec.structs.fields(TrailLine) if field.name not in ActorNames.__struct_fields__
 ]
@@ -93,7 +95,9 @@ def list_export(
                 write_csv(file, rows, _CSV_FIELDS)
             else:
                 _write_tables(file, rows, TrailStyle(wallet, UTC))
-        return _summary(ledger, findings, out)
+        summary = _summary(ledger, findings, out)
+        shows_acts = form != "csv" and out is None and is_brief() and findings.total() > 0
+        return replace(summary, note=f"{summary.note}\n{_ACTS}") if shows_acts else summary
 
 
 def _time_ms(time: object) -> int | None:

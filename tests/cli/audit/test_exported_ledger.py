@@ -24,7 +24,7 @@ from tests.cli.conftest import enrol
 from tests.support.fixtures.members_commands_fixtures import NAMES
 from tests.support.governance_ledger import organisation
 from tests.support.operated_nodes import Operated, operated
-from tests.support.terminal import on_screen
+from tests.support.terminal import as_if_in_a_terminal, on_screen
 
 DAY_S = 86_400
 
@@ -120,6 +120,14 @@ def test_a_vote_says_for_or_against_and_on_what(network: Operated, command: str)
     assert "against" in shown
     assert 'against "east oversees products"' in piped
     assert 'for "east oversees products"; it is now accepted' in piped
+
+
+def test_a_terminal_says_that_a_row_may_stand_for_several_entries(network: Operated) -> None:
+    with as_if_in_a_terminal("<stdout>"):
+        brief, full, table = (offline(network, options).stderr for options in ("", "--verbose", "--format csv"))
+
+    assert "--verbose shows each entry" in " ".join(brief.split())
+    assert "--verbose" not in full + table
 
 
 def test_an_empty_list_says_where_the_export_ends(network: Operated) -> None:
