@@ -11,6 +11,8 @@ a DocumentReference. One that cannot be converted becomes a gap, and the others 
 * An addendum has its text in its key, so that it does not replace the report that it adds to.
 * An order's *parent* (OBR-26) is an earlier result, usually the organism of a culture. A susceptibility means nothing
   without that organism, so its name includes it.
+* Other senders put organisms and susceptibilities into one order, and *group* them only by their sub-ids. Then each
+  name includes its sub-id. It does not include the organism, because some senders only count with the sub-id.
 * A value becomes a quantity only if it is clearly one number. Otherwise it stays text, with its unit.
 * Each result gets the labels of its order. It does not get those of the results beside it, except for genetics.
 * *Unread* texts are fields that have no place in FHIR. They are kept as "also sent" (``docs/spec/conversion.md``).
@@ -21,6 +23,7 @@ key, and the stages ``FINAL`` and ``CORRECTED``. This module sees only one messa
 
 import re
 from base64 import b64encode
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -92,6 +95,8 @@ _INHERITED_STATUSES = ("P", "R", "C", "X")
 """What OBR-25 says for a result without OBX-11. Not F: such a sender may correct a value by sending it again."""
 _CANCELLING_CONTROLS = ("CA", "CR", "OC")
 """In ORC-1: a request to cancel, its confirmation, and the filler's own cancellation."""
+_SUSCEPTIBILITIES = frozenset(("S", "I", "R", "MS", "VS", "NS", "SDD"))
+"""From HL7 table 0078. Senders write them into OBX-8, or as the value."""
 _UNKNOWN = ("unknown", ClinicalFactStatus.STATED)
 _UNNAMED_REPORT = {"text": "Report"}
 _GENERAL_SECTIONS = {"laboratory": "LAB", "imaging": "RAD"}
@@ -348,8 +353,7 @@ class _OrderMapper:
             "identifier": [{"value": self._number}],
             "status": status,
             "category": [self._category(code)],
-            # A susceptibility means nothing without its organism.
-            "code": code | {"text": f"{concept_name(code):.300} (for: {self._parent:.300})"} if self._parent else code,
+            "code": self._name_with_context(code, first.text(4)),
             "effectiveDateTime": time.value,
             **(value or {"dataAbsentReason": build_hl7_concept("data-absent-reason", "unknown")}),
             "interpretation": [*map(_build_flag, dict.fromkeys(flags))],
@@ -366,6 +370,25 @@ class _OrderMapper:
                 )
             ),
         }
+
+    def _name_with_context(self, code: Json, sub_id: str) -> Json:
+        """A susceptibility means nothing without its organism."""
+        if self._parent:
+            return code | {"text": f"{concept_name(code):.300} (for: {self._parent:.300})"}
+        if sub_id and self._is_grouped:
+            return code | {"text": f"{concept_name(code):.300} (no. {sub_id:.20})"}
+        return code
+
+    @cached_property
+    def _is_grouped(self) -> bool:
+        """Tell whether sub-ids say which results belong together. A correction may bring one susceptibility alone."""
+        lines = [each for each in self._group if each.name == "OBX" and each.text(4)]
+        if any(_SUSCEPTIBILITIES & {each.code(8), each.text(5)} for each in lines):
+            return True
+        tests = {(each.text(4), each.text(3)) for each in lines}
+        test_counts = Counter(sub_id for sub_id, _ in tests)
+        values = (each for each in lines if each.code(2) in (*_CODED_TYPES, "NM", "SN"))
+        return len(test_counts) > 1 and any(test_counts[each.text(4)] > 1 for each in values)
 
     def _describe_isolate(self, test: Json) -> Json:
         parent_order = self._order.value(29, 2) or self._order.value(29)

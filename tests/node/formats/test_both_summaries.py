@@ -544,6 +544,19 @@ def test_a_report_keeps_all_its_lines_in_their_order(screens, name):
     assert [row.details for row in rows_of(name, "results")][-len(CULTURE) :] == CULTURE
 
 
+def test_a_susceptibility_has_the_number_of_its_organism():
+    results = ("CE|C^Organism|1|^Coli", "CE|C^Organism|2|^Proteus", "NM|N^Nitrofurantoin|1|16|mg/L||S")
+    message = hl7_message("ORU^R01", "OBR|1||7|Culture", *(f"OBX|1|{each}" for each in results))
+    facts = convert_cda_or_hl7v2(message)[0].facts
+    chart = at_north(*(json.loads(encode_resource(each.resource)) for each in facts if each.type == "Observation"))
+
+    (screen,) = screens_of([chart])
+
+    names = ["Nitrofurantoin (no. 1)", "Organism (no. 1)", "Organism (no. 2)"]
+    assert sorted(line["title"] for line in screen["results"]) == names
+    assert sorted(row.title for row in narrative_rows(gateway_sections(chart)[SECTION_CODES["results"]])) == names
+
+
 def test_different_tests_with_one_name_show_their_codes(screens):
     assert screens["tests of one name"]["results"][0]["value"] == "Culture (pH): 7.4\nCulture (pO2): 88"
     assert [row.title for row in rows_of("tests of one name", "results")[1:]] == ["Culture (pH)", "Culture (pO2)"]

@@ -239,6 +239,24 @@ def test_each_susceptibility_names_its_organism():
     assert names[3::2] == ["Ampicillin (for: Salmonella)", "Ampicillin (for: Shigella)"]
 
 
+@pytest.mark.parametrize(
+    ("results", "names"),
+    [
+        (["CE|C|1|^Coli", "CE|C|2|^Proteus", "NM|Cipro|2|4|||R"], ["C (no. 1)", "C (no. 2)", "Cipro (no. 2)"]),
+        (["CE|C|1.1|^Coli", "ST|Cipro|1.2|S"], ["C (no. 1.1)", "Cipro (no. 1.2)"]),
+        (["CE|C|1|^Coli", "CE|C|2|^Proteus", "NM|Count|2|1000"], ["C (no. 1)", "C (no. 2)", "Count (no. 2)"]),
+        (["NM|Cipro|2|4|||R|||C"], ["Cipro (no. 2)"]),
+        (["NM|K|1|4", "NM|Na|1|140"], ["K", "Na"]),
+        (["NM|K|1|4", "NM|Na|2|140"], ["K", "Na"]),
+        (["TX|Finding|1|No", "TX|Finding|2|growth", "TX|Advice|1|None"], ["Finding", "Finding", "Advice"]),
+    ],
+)
+def test_results_that_only_their_sub_id_groups_have_it_in_their_names(results, names):
+    found = convert(hl7_message("ORU^R01", "OBR|1||7|Test", *(f"OBX|1|{each}" for each in results)))
+
+    assert [each["code"]["text"] for each in found if each["resourceType"] == "Observation"] == names
+
+
 def test_a_correction_has_the_id_of_its_result():
     assert ids(oru(("K", 6.8, "F"))) == ids(oru(("K", 4.1, "C"), hour=13, drawn="20260301090000"))
 

@@ -115,6 +115,13 @@ RESULTS = {
         [text(1, "MRSA", "Coli"), report(2, "TX|Culture|1|MSSA||||||C")],
         ["corrected | MSSA | Replaces the earlier value MRSA, reported on 2026-03-01.", "final | Coli"],
     ),
+    "organism repeated with its susceptibility": (
+        [
+            report(1, "ST|Culture|1|Coli||||||F", issued=""),
+            report(2, "ST|Culture|1|Coli||||||F", "NM|Cipro|1|4|||R|||F", issued=""),
+        ],
+        ["final | 4 | R", "final | Coli"],
+    ),
     "addendum on top": (
         [text(1, "No embolism"), report(2, "TX|Culture|1|ADDENDUM: Embolism~No embolism||||||C", status="C")],
         ["corrected | ADDENDUM: Embolism\nNo embolism"],
