@@ -288,7 +288,7 @@ def _with_system(identifier: str) -> str:
 def _known(found: LocalPatient | None, said: str) -> LocalPatient:
     if found is None:
         detail = f"{said[:200]}: this hospital has no DID for this patient"
-        hint = "create the Patient with the MRN and the DID, which the patient shows at the desk"
+        hint = "use this hospital's MRN; if it is new, create the Patient with the MRN and the DID from the desk"
         raise ProblemError(422, "patient.unknown", detail, hint=hint)
     return found
 
