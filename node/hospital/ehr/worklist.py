@@ -301,6 +301,8 @@ class IdentityReviewWorklist:
         )
 
     async def _end_overlay(self, mrn: str) -> None:
+        if await self._index.pass_on_mrn(mrn):
+            return
         await self._messages.discard_stays(mrn)
         await self._index.apply(mpi.IdentityConfirmedAtDesk(mrn, None))
 

@@ -47,7 +47,7 @@ class SuspectedOverlayHold(Struct, frozen=True):
     If only a FHIR read has shown this (``is_read``), a read that fits again ends it. Otherwise only the desk does.
     The desk must see the person as she was admitted, so a later ``correction`` of her waits too.
     ``updated_s`` is the event time of the newest message about her. ``death_reports`` has each sender's last word on
-    her death.
+    her death. ``is_new_mrn``: the MRN came to the chart by a renumbering that described this person.
     """
 
     person: Demographics
@@ -56,6 +56,7 @@ class SuspectedOverlayHold(Struct, frozen=True):
     correction: Demographics | None = None
     updated_s: int = 0
     death_reports: tuple[DeathReport, ...] = ()
+    is_new_mrn: bool = False
 
 
 class MrnReview(Struct, frozen=True):
@@ -513,7 +514,8 @@ def _merge_entries(survivor: MpiEntry, duplicate: MpiEntry, how: str, *, has_two
         effects += [
             AttachMrn(duplicate.chart, survivor.mrn, duplicate.mrn, "renumbered" if is_renumbering else "survivor")
         ]
-        survivor = _join_chart(survivor, duplicate, is_held=has_two_ids)
+        is_held = has_two_ids or (is_renumbering and _is_another_person(survivor, duplicate))
+        survivor = _join_chart(survivor, duplicate, is_held=is_held, is_new_mrn=is_renumbering)
     elif survivor.chart and not duplicate.chart and not is_renumbering:
         # The duplicate may keep its records, and not every EHR links it to the survivor.
         effects += [AttachMrn(survivor.chart, duplicate.mrn, survivor.mrn, "duplicate")]
@@ -537,9 +539,15 @@ def _merge_entries(survivor: MpiEntry, duplicate: MpiEntry, how: str, *, has_two
     return MpiTransition((survivor, duplicate), tuple(effects))
 
 
-def _join_chart(new: MpiEntry, known: MpiEntry, *, is_held: bool) -> MpiEntry:
+def _is_another_person(new: MpiEntry, known: MpiEntry) -> bool:
+    if new.person.version in (each.version for each in known.person.versions):
+        return False
+    return _is_overlay(known, DemographicsReceived(mrn=known.mrn, person=new.person, real=new.state.baseline))
+
+
+def _join_chart(new: MpiEntry, known: MpiEntry, *, is_held: bool, is_new_mrn: bool = False) -> MpiEntry:
     """Return an entry that has joined a chart. Later uses of its MRN must fit the chart's person."""
     # The entry loses its own person, so that the chart's other MRNs supply it.
-    hold = SuspectedOverlayHold(new.person, is_read=False) if is_held else None
+    hold = SuspectedOverlayHold(new.person, is_read=False, is_new_mrn=is_new_mrn) if is_held else None
     joined = new.changed(baseline=known.state.baseline, is_reported=known.state.is_reported, hold=hold)
     return replace(joined, person=NOBODY)

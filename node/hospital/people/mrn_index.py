@@ -318,7 +318,7 @@ class MrnIndex:
             about = self._about(new)
             if about.replaces == old:
                 return
-            if successor := self._replacement_of(new):
+            if successor := self.replacement_of(new):
                 self._info.put(successor, replace(self._about(successor), replaces=about.replaces))
             self._info.put(new, replace(about, replaces=old))
 
@@ -327,12 +327,13 @@ class MrnIndex:
         retired = set[str]()
         while mrn not in retired:
             retired.add(mrn)
-            successor = self._replacement_of(mrn) or self._about(mrn).merged_into
+            successor = self.replacement_of(mrn) or self._about(mrn).merged_into
             if successor and self.owner(successor) == self.owner(mrn):
                 mrn = successor
         return mrn
 
-    def _replacement_of(self, mrn: str) -> str | None:
+    def replacement_of(self, mrn: str) -> str | None:
+        """Return the MRN of the same chart that a renumbering has put in place of this one."""
         if (patient := self.owner(mrn)) is None:
             return None
         return next((each for each in self.mrns_of(patient) if self._about(each).replaces == mrn), None)
@@ -362,6 +363,8 @@ class MrnIndex:
     def unlink(self, mrn: str) -> None:
         """Remove an MRN that was typed by mistake, so that its real patient can get it."""
         with self._changing:
+            if successor := self.replacement_of(mrn):
+                self._info.put(successor, replace(self._about(successor), replaces=self._about(mrn).replaces))
             for table in (self._confirmed, self._info, self._charts):
                 table.erase(mrn)
 

@@ -12,7 +12,8 @@ ledger, other stores and other hospitals. ``docs/spec/identity.md`` has the rule
 * ``merge_height`` is the ledger's height at a merge. Later records may be either person's, so they are withheld if the
   merge is undone, until the desk assigns them.
 * An MRN is *held* while the EHR seems to describe another person under it. Visits during a hold count only if the
-  person turns out to be the same.
+  person turns out to be the same. If the chart's patient has another MRN in its place, the held one can *pass on* to
+  the other person, with these visits.
 
 Example: the EHR merges MRN 17 into MRN 23, and both have unclaimed charts. They become a match, and a chart at South
 that matches 17 now matches 23 too. A result arrives. Then the EHR undoes the merge: the two charts become ``distinct``,
@@ -233,6 +234,30 @@ class MasterPatientIndex:
             mrn = number
         if mrn:
             await self.apply(mpi.IdentityConfirmedAtDesk(mrn, person, self.store.real_traits(person)))
+
+    async def pass_on_mrn(self, mrn: str) -> bool:
+        """Give a held MRN to the other person. Return False if the chart's patient still uses it."""
+
+        def separate() -> mpi.MpiEntry | None:
+            with self.store.names.transaction():
+                entry = self.store.load(mrn)
+                if not (entry.chart and (remaining := self.store.remaining_mrn(entry))):
+                    return None
+                self.store.pass_on_mrn(mrn, remaining)
+                self._visits.separate(mrn, remaining, self.store.mrns_of(entry.chart))
+                return entry
+
+        before = await in_thread(separate)
+        if not (before and before.chart):
+            return False
+        await self.treatments.review(before.chart)
+        await self.rematch_chart(before.chart)
+        await self.resync(before.chart)
+        if reason := await self._open_visit_reason([mrn]):
+            await self._open_visit(mpi.PatientAdmitted(mrn, reason))
+        for each in (mrn, *await in_thread(self.store.mrns_of, before.chart)):
+            await self.on_change(each)
+        return True
 
     async def link_charts(self, chart: bytes, other: bytes, grade: LinkGrade, by: str = "") -> None:
         """Store how a chart is related to another one, tell its hospital, and adjust the treatments."""

@@ -116,6 +116,22 @@ class VisitHistoryStore:
             if changed:
                 self.store(mrns, history)
 
+    def separate(self, mrn: str, remaining: str, own_mrns: Sequence[str]) -> None:
+        """Let a held MRN leave a chart with its held visits. Its earlier visits stay, under the ``remaining`` MRN."""
+        with self._rows.transaction():
+            history = self.of([mrn, *own_mrns])
+            own = dict[str, Visit]()
+            leaving = dict[str, Visit]()
+            for key, visit in history.visits.items():
+                if visit.mrn != self.key(mrn):
+                    own[key] = visit
+                elif visit.is_held:
+                    leaving[key] = msgspec.structs.replace(visit, is_held=False)
+                else:
+                    own[key] = msgspec.structs.replace(visit, mrn=self.key(remaining))
+            self.store(own_mrns, msgspec.structs.replace(history, visits=own))
+            self.store([mrn], msgspec.structs.replace(history, visits=leaving))
+
     def expire(self, now_ms: int) -> None:
         """Drop the histories without a message in ``KEPT_MS``. Each call checks some, in at most one pass a day."""
         if now_ms < self._expired_ms + DAY_MS:
