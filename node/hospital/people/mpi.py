@@ -41,7 +41,7 @@ NOBODY = Demographics()
 # --- Entries ----------------------------------------------------------------------------------------------------------
 
 
-class SuspectedOverlayHold(Struct, frozen=True):
+class SuspectedOverlayHold(Struct, frozen=True, kw_only=True):
     """An MRN seems overlaid with another ``person``. ``admission`` waits for the hold's end.
 
     If only a FHIR read has shown this (``is_read``), a read that fits again ends it. Otherwise only the desk does.
@@ -384,7 +384,7 @@ def find_demographic_conflicts(
 
 
 def _hold_mrn(entry: MpiEntry, event: DemographicsReceived) -> MpiTransition:
-    before = entry.state.hold or SuspectedOverlayHold(NOBODY, is_read=True)
+    before = entry.state.hold or SuspectedOverlayHold(person=NOBODY, is_read=True)
     hold = replace(before, is_read=before.is_read and event.is_read)
     if not _is_alike(event.person, before.person):
         hold = replace(hold, person=event.person, correction=None, updated_s=event.event_s, death_reports=())
@@ -548,6 +548,6 @@ def _is_another_person(new: MpiEntry, known: MpiEntry) -> bool:
 def _join_chart(new: MpiEntry, known: MpiEntry, *, is_held: bool, is_new_mrn: bool = False) -> MpiEntry:
     """Return an entry that has joined a chart. Later uses of its MRN must fit the chart's person."""
     # The entry loses its own person, so that the chart's other MRNs supply it.
-    hold = SuspectedOverlayHold(new.person, is_read=False, is_new_mrn=is_new_mrn) if is_held else None
+    hold = SuspectedOverlayHold(person=new.person, is_read=False, is_new_mrn=is_new_mrn) if is_held else None
     joined = new.changed(baseline=known.state.baseline, is_reported=known.state.is_reported, hold=hold)
     return replace(joined, person=NOBODY)
