@@ -317,6 +317,29 @@ def test_an_export_asks_only_for_the_vendor_s_types_and_outlasts_a_transient_err
     assert exit_code or "_type=Patient" in (tmp_path / "export" / "manifest.json").read_text()
 
 
+@pytest.mark.parametrize(("is_of_older_release", "since_ms"), [(False, 1_793_491_200_000), (True, None)])
+def test_an_export_of_changes_that_is_continued_without_its_options_does_not_become_a_whole_one(
+    network, tmp_path, monkeypatch, is_of_older_release, since_ms
+):
+    monkeypatch.setattr(time, "sleep", lambda _: None)
+    network.write_key_file("north")
+    folder = tmp_path / "export"
+    without_request = b'{"transactionTime": "2026-12-01T02:00:00Z", "output": []}'
+    with mock_ehr() as ehr:
+        load_config_with(network.folder / "north", f'fhir = "{ehr.base}"')
+        ehr.intercept = lambda path: outcome(400, "later") if path == "jobs/1" else None
+        network.refusal("source", "export", str(folder), "--since", "2026-11-01T00:00:00Z", *NORTH, exit_code=1)
+        if is_of_older_release:
+            (folder / "request.txt").unlink(missing_ok=True)
+        ehr.intercept = lambda path: (200, {}, without_request) if path == "jobs/1" else None
+
+        network.ask("source", "export", str(folder), *NORTH)
+
+    index = BulkExportFileIndex(folder, tmp_path / "index")
+    index.close()
+    assert (index.extent.since_ms, [each.name for each in folder.iterdir()]) == (since_ms, ["manifest.json"])
+
+
 def test_the_log_of_the_export_client_is_no_part_of_an_export(tmp_path):
     (tmp_path / "Patient.ndjson").write_text('{"resourceType": "Patient", "id": "p1"}\n')
     (tmp_path / "log.ndjson").write_text('{"eventId": "kickoff"}\n')

@@ -62,6 +62,8 @@ from storage.sqlite import FileSchema
 MANIFEST = "manifest.json"
 """It is written last, so a folder with ``JOB`` and without it has only a part of an export."""
 JOB = "job.txt"
+_REQUEST = "request.txt"
+"""What the job was started with, which the call that continues it may not repeat. Older releases did not store it."""
 POLL_S_MAX = 60.0
 FAILED_POLLS_MAX = 10
 
@@ -100,6 +102,7 @@ def fetch_export(
         EhrError: the export has failed.
     """
     job = folder / JOB
+    started_with = folder / _REQUEST
     level = f"Group/{quote(request.group, safe='')}" if request.group else "Patient"
     query = urlencode(
         {"_type": ",".join(request.kinds)} | ({"_since": request.since} if request.since else {}), safe=","
@@ -110,6 +113,7 @@ def fetch_export(
         if reply.status != 202 or not reply.headers.get("Content-Location"):
             raise EhrRefusedError(f"the EHR has not started an export: status {reply.status} without Content-Location")
         write_private(job, urljoin(url, reply.headers["Content-Location"]).encode(), replace=False)
+        write_private(started_with, url.encode(), replace=True)
     body = _finished(ehr, job.read_text(), sleep).body
     manifest = decode_ehr_response(body, _Manifest, "the manifest of an export")
     if any(each.get("relation") == "next" for each in manifest.link or ()):
@@ -121,13 +125,15 @@ def fetch_export(
             with private_writer(folder / name, replace=False) as file:
                 ehr.download(each.url, file, with_token=manifest.requires_access_token)
         _require_count(folder / name, each.count)
+    own_request = started_with.read_text() if started_with.exists() else ""
     # The addresses of the files may be secrets.
-    kept = {"transactionTime": manifest.transaction_time, "request": manifest.request or url}
+    kept = {"transactionTime": manifest.transaction_time, "request": manifest.request or own_request}
     write_private(folder / MANIFEST, msgspec.json.encode(kept), replace=True)
     # This only tells the EHR that it may remove its files. They expire anyway.
     with suppress(EhrError):
         ehr.request(job.read_text(), method="DELETE")
     job.unlink()
+    started_with.unlink(missing_ok=True)
     return manifest.transaction_time, len(files)
 
 
