@@ -104,9 +104,8 @@ def show_pack_history(session: Session, pack: PackIdentifier) -> CommandResult:
         for each in found.history
     ]
     brief = format_table(["TIME", "WHAT HAPPENED"], [[each.time, _format_step(each)] for each in found.history], "")
-    return CommandResult(
-        fields, format_table([name.upper() for name in _STEPS], steps, "nothing is known")
-    ).with_sentence(
+    text = format_table([name.upper() for name in _STEPS], steps, "nothing is known")
+    return CommandResult(fields, text, _describe_unknown_parties(found.history)).with_sentence(
         f"Pack {found.serial} of {found.gtin} has {format_count(len(steps), 'step')}.", body=brief, mark=None
     )
 
@@ -198,6 +197,15 @@ def show_lot(session: Session, gtin: str, lot: str) -> CommandResult:
 
 
 _AT_CONTAINER = {"packed": "into", "unpacked": "from", "dispensed": "from"}
+
+
+def _describe_unknown_parties(steps: list[answers.PackStep]) -> str:
+    """Warn of shipments whose terms this member lacks. The ledger has each shipment, but not its parties."""
+    count = sum(step.action == "shipped" and not step.from_ for step in steps)
+    if not count:
+        return ""
+    unknown = f"the parties and documents of {format_count(count, 'shipment')} are not known here"
+    return f"The history is incomplete: {unknown}. Ask the supplier."
 
 
 def _format_step(step: answers.PackStep) -> str:
@@ -608,6 +616,7 @@ def _statement_text(information: Json, transfers: list[answers.PackStep]) -> str
             format_fields((format_field_name(name), value) for name, value in information.items() if value != {}),
             "\nTRANSACTION HISTORY",
             format_table(["TIME", "FROM", "TO", "DOCUMENTS"], rows, "never changed hands"),
+            *filter(None, [_describe_unknown_parties(transfers)]),
             f"\nTRANSACTION STATEMENT\n{_GS1_STATEMENT['legalNotice']}",
             "The entity that transfers ownership of this product",
             ";\n".join(f"({letter}) {line}" for letter, line in zip("ABCDEFG", _SELLER_STATES, strict=True)) + ".",
