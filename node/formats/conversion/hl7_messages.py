@@ -329,7 +329,10 @@ def _map_procedure(segment: Hl7Segment, visit: str) -> ClinicalFact:
         "performedDateTime": time.value,
         "note": build_notes((time.note, *segment.comments)),
     }
-    return _fact(resource, (visit, concept_key(code), time.key), is_deleted=segment.code(20) == "D")
+    fact = _fact(resource, (visit, _identify_concept(code), time.key), is_deleted=segment.code(20) == "D")
+    if fact.key and _identify_concept(code) != concept_key(code):
+        fact.former_key = (visit, concept_key(code), time.key)
+    return fact
 
 
 def _precedes_message(procedure: Hl7Segment, header: Hl7Segment) -> bool:

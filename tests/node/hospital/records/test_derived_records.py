@@ -11,6 +11,7 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.people import ChooseMember, Delegate
 from caretrace.protocol.record import HoldRecord
 from caretrace.protocol.transaction import encode_body
+from node.formats.conversion import hl7_messages
 from node.formats.conversion.sensitive_allergies import UNNAMED_SUBSTANCE
 from node.formats.fhir.elements import URI_SYSTEM
 from node.hospital.access_log.entries import MISFILED_READ
@@ -170,6 +171,26 @@ async def test_a_procedure_is_completed_if_it_precedes_a_message_that_is_no_plan
     found, _ = await town.resources("Procedure")
 
     assert {each["code"]["text"].removeprefix("Biopsy "): each["status"] for each in found} == statuses
+
+
+@pytest.mark.parametrize("deleted", ["", "Biopsy", "Stent"])
+@pytest.mark.parametrize("upgrade_hour", [10, 11], ids=["new", "first by an earlier release"])
+async def test_procedures_with_the_code_for_free_text_do_not_replace_each_other(
+    town, monkeypatch, deleted, upgrade_hour
+):
+    visit = f"PV1|1|I{'|' * 17}V1"
+    sent = [("Biopsy", ""), ("Stent", ""), ("Biopsy", "U"), ("Stent", "U"), *([(deleted, "D")] if deleted else [])]
+    for hour, (text, action) in enumerate(sent, 10):
+        procedure = f"PR1|1||99999^{text}||20260228{'|' * 15}{action}"
+        with monkeypatch.context() as patch:
+            if hour < upgrade_hour:
+                patch.setattr(hl7_messages, "_identify_concept", hl7_messages.concept_key)
+            await town.ingest(hl7_message("ADT^A08", visit, procedure, sent=f"20260301{hour}00"))
+
+    found, _ = await town.resources("Procedure")
+
+    current = [each["code"]["text"] for each in found if each["status"] != "entered-in-error"]
+    assert sorted(current) == sorted({"Biopsy", "Stent"} - {deleted})
 
 
 @slow

@@ -1,8 +1,9 @@
 """Names an original's facts, and finds the stored ones that they repeat or concern."""
 
 from collections.abc import Iterable
+from dataclasses import replace
 
-from node.formats.analysis.identity_keys import DeduplicationKeys
+from node.formats.analysis.identity_keys import DeduplicationKeys, deduplication_keys_of
 from node.formats.conversion.facts import ClinicalFact, Conversion
 from node.formats.conversion.originals import assign_fact_ids
 from node.hospital.records.conversion.plan import digest_sender
@@ -14,6 +15,7 @@ def name_facts(workspace: PlanningWorkspace, conversion: Conversion, scope: str)
     """Name each fact by its own id, or by that of the stored fact that it repeats."""
     sender = digest_sender(conversion, scope)
     names = {fact: f"{fact.type}/{own_id}" for fact, own_id in assign_fact_ids(conversion, scope)}
+    names |= _find_former_names(workspace, conversion, names, scope)
     taken = {*names.values()}
     for fact in conversion.facts:
         may_repeat = fact.stay or (conversion.format == "ccda" and not fact.is_excerpt)
@@ -23,6 +25,23 @@ def name_facts(workspace: PlanningWorkspace, conversion: Conversion, scope: str)
                 names[fact] = same
                 taken.add(same)
     return names
+
+
+def _find_former_names(
+    workspace: PlanningWorkspace, conversion: Conversion, names: dict[ClinicalFact, str], scope: str
+) -> dict[ClinicalFact, str]:
+    """Return the names under which an earlier release has stored some facts. Their words must be the same."""
+    chart = workspace.chart
+    facts = [each for each in conversion.facts if each.former_key]
+    as_before = replace(conversion, facts=[replace(each, key=each.former_key) for each in facts], gaps=[])
+    found = dict[ClinicalFact, str]()
+    for fact, (_, former_id) in zip(facts, assign_fact_ids(as_before, scope), strict=True):
+        name = f"{fact.type}/{former_id}"
+        record = "" if chart.named(names[fact]) else chart.named(name)
+        stored = chart.document(record) if record else None
+        if stored and stored.described.words & {*map(chart.digest, deduplication_keys_of(fact.resource).words)}:
+            found[fact] = name
+    return found
 
 
 def _find_same_stay(workspace: PlanningWorkspace, keys: DeduplicationKeys) -> str:
