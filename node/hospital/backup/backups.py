@@ -121,6 +121,10 @@ from storage.sqlite import find_corruption
 _RECORD = re.compile(r"\A[0-9a-f]{64}\Z")
 _DISK_FULL = (errno.ENOSPC, errno.EDQUOT)
 _OVERWRITTEN = "this file was overwritten; older backups need it, but the new one does not"
+_LOST_ROW = (
+    "it was damaged at {}, and may be a patient's objection, protection or chart hold. "
+    "Mend it there with caretrace vault verify --backup BACKUPS/vault, and adopt a new backup"
+)
 
 
 class CreatedBackup(Struct, frozen=True, kw_only=True):
@@ -242,6 +246,7 @@ def _write_set(
     damaged |= _copy_tombstones(home, backups, only_new=is_frequent and has_set_of_today)
     logs.save()
     backups.save_missing_files(name, gaps)
+    backups.save_missing_rows(name, stored.damaged if stored else {})
     backups.save(name, content)
     slot = max((each.last for each in stored.copy.segments), default=0) if stored else 0
     return CreatedBackup(
@@ -747,6 +752,7 @@ def adopt_predecessor_backup(
         lost = _fill_vault(vault, backups.vault, content, progress)
         if content.store:
             missing |= restore_store(backups, content.store, identities, StorePaths.unpacked_in(unpacked.path))
+        missing |= dict.fromkeys(backups.missing_rows(name), _LOST_ROW.format(content.member))
         for secret in secrets:
             if not (path := home.retired_key_file(public_key("encryption", secret))).exists():
                 create_key_file(path, "retired", {"encryption": secret}, own_passphrase)

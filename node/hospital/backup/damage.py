@@ -106,4 +106,5 @@ def is_set_manifest(name: str) -> bool:
 def _read_lists(backups: BackupFolder, name: str) -> None:
     backups.outline(name)
     backups.missing_files(name)
+    backups.missing_rows(name)
     chunks_of_sets(backups, [name])

@@ -9,6 +9,7 @@
 | ``sets/<time>.json`` | marks this set as complete, and lists its blobs, segments and pieces |
 | ``sets/<time>.months`` | lists the files of ``log/`` that this set needs, if there are any |
 | ``sets/<time>.lacks`` | lists the files of the home that were damaged or missing at that time, if there are any |
+| ``sets/<time>.rows`` | lists the rows of the store that were damaged at that time, if there are any |
 | ``sets/<time>.ledger`` | the height of the node's ledger just after this set, if the node could tell |
 | ``sets/<time>.archived`` | the lowest and the highest block that ``ledger/`` has had, unless it is switched off |
 | ``sets/<time>.seq<N>`` | empty; its sequence number, if that is not its time in seconds: the clock went back |
@@ -199,17 +200,25 @@ class BackupFolder:
         Raises:
             BackupError: the list is damaged.
         """
-        try:
-            return msgspec.json.decode(self._gaps_file(name).read_bytes(), type=dict[str, str])
-        except FileNotFoundError:
-            return {}
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise BackupError("backup.damaged", f"{self._gaps_file(name)} is damaged: {error}") from None
+        return _read_reasons(self._gaps_file(name))
 
     def save_missing_files(self, name: str, gaps: Mapping[str, str]) -> None:
         """Store the list of missing files. Earlier releases would refuse them in the set's description."""
         if gaps:
             write_private(self._gaps_file(name), msgspec.json.encode(gaps), replace=True)
+
+    def missing_rows(self, name: str) -> dict[str, str]:
+        """Return the damaged rows of the store that a set lacks, each with the reason. Earlier releases listed none.
+
+        Raises:
+            BackupError: the list is damaged.
+        """
+        return _read_reasons(self._file(name).with_suffix(".rows"))
+
+    def save_missing_rows(self, name: str, rows: Mapping[str, str]) -> None:
+        """Store that list. It stands apart from the missing files, for which an earlier set is kept."""
+        if rows:
+            write_private(self._file(name).with_suffix(".rows"), msgspec.json.encode(rows), replace=True)
 
     def ledger_height(self, name: str) -> int:
         """Return the height of the node's ledger just after a set; 0 if that is not known."""
@@ -353,6 +362,15 @@ class BackupFolder:
 
     def _file(self, name: str) -> Path:
         return self.folder / "sets" / f"{name}.json"
+
+
+def _read_reasons(path: Path) -> dict[str, str]:
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=dict[str, str])
+    except FileNotFoundError:
+        return {}
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise BackupError("backup.damaged", f"{path} is damaged: {error}") from None
 
 
 def backup_set_start_time(name: str) -> datetime:

@@ -44,6 +44,7 @@ from tests.support.merging_hospitals import Merger
 from tests.support.product_ledger import GTIN, LOT, PREFIX
 from tests.support.small_ledger import Actor
 from tests.support.snapshot_imports import drop_old_blocks
+from tests.support.store_damage import damage_row, slot_of
 from tests.support.story import DAY_S
 
 PAT = Actor("pat")
@@ -155,6 +156,22 @@ async def test_a_successor_keeps_the_objections_and_the_checks_of_identity(merge
 
     assert merger.east.registrar.objections.all() == desk.objections.all() != []
     assert merger.east.registrar.checks.of(PIA.key) == desk.checks.of(PIA.key) != []
+
+
+async def test_an_adoption_names_the_damaged_objection_that_its_backup_lacks(merger: Merger) -> None:
+    store = merger.north.data_keys.store
+    merger.north.registrar.objections.add(RegistrationOptOut(NUMBER, mrn_index.ChangeAttribution(1, "Carla", "")))
+    ((row, _),) = store.items("objection")
+    damage_row(store.place, row)
+    merger.back_up()
+    merger.vote()
+
+    ((name, why),) = merger.adopt().missing.items()
+
+    assert name == f"row {slot_of(store.place, row)}"
+    assert "objection" in why
+    assert await merger.take_in() == []
+    assert await merger.is_served()
 
 
 async def test_a_backup_of_another_network_or_with_unknown_keys_is_not_taken(merger: Merger) -> None:
