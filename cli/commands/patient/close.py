@@ -16,7 +16,7 @@ import click
 import msgspec
 
 from caretrace.answers.record import Record
-from caretrace.client.errors import usage_error
+from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, convert_response
 from caretrace.client.lookup import call_operation, fetch_person, find_signer_and_patient
 from caretrace.client.own_charts import (
@@ -47,6 +47,7 @@ from cli.writing import confirm_cosigning
 
 GUARDIANS_ERASE_SINCE = 5
 _AT_ONCE = 50
+_ONLY_EXCLUDE = "keep everybody out without erasing: caretrace consent exclude --emergency"
 
 
 @click.command("close", cls=CliCommand, example="caretrace patient close --as pia --node north")
@@ -159,7 +160,27 @@ def _require_guardian(session: Session, patient: str, key: Key) -> None:
     is_guardian = any(each.delegate == encode_did(key.did) and each.attested_by for each in delegates)
     if not is_guardian or session.status.protocol.version < GUARDIANS_ERASE_SINCE:
         detail = f"only the patient can ask for erasure, or a guardian from protocol version {GUARDIANS_ERASE_SINCE} on"
-        raise usage_error(detail, "keep everybody out without erasing: caretrace consent exclude --emergency")
+        raise usage_error(detail, _ONLY_EXCLUDE)
+    if _is_named_by_exclusion(session, patient, key) and _has_erasable_record(session, patient, key):
+        detail = "an exclusion names this guardian, so they cannot ask for erasure. Nothing was closed"
+        hint = f"ask the patient or another guardian, or {_ONLY_EXCLUDE}"
+        raise CareTraceError("consent.binds_delegate", detail, hint=hint, exit_code=Exit.REFUSED)
+
+
+def _is_named_by_exclusion(session: Session, patient: str, key: Key) -> bool:
+    """As on the ledger, an exclusion that has not begun counts too."""
+    return any(
+        each.kind == "exclusion"
+        and each.status in ("active", "pending")
+        and encode_did(key.did) in each.provision.practitioners
+        for each in call_operation(session, CONSENTS, OfPatient(patient))[0].consents
+    )
+
+
+def _has_erasable_record(session: Session, patient: str, key: Key) -> bool:
+    records = _unerased(session, patient)
+    groups = (records[start : start + _AT_ONCE] for start in range(0, len(records), _AT_ONCE))
+    return any({*some} - _closed_to(session, key, some) for some in groups)
 
 
 def _unerased(session: Session, patient: str) -> list[str]:

@@ -81,6 +81,24 @@ def test_a_parent_closes_the_file_and_erases_all_but_what_is_closed_to_him(desk:
     assert (line["action"], line["detail"][:22]) == ("request-erasure", "signed by the guardian")
 
 
+def test_a_parent_whom_an_exclusion_names_is_refused_before_the_file_is_closed(desk: Desk) -> None:
+    child = child_of_both(desk, 31)
+    record = desk.add_record(child)
+    exclusion = desk(f"consent exclude --patient {child} --as dad --to dad --category genetics")["exclusion"]
+
+    assert desk.refusal(f"patient close --patient {child} --as dad --yes", 4) == "consent.binds_delegate"
+
+    assert [each["consent"] for each in desk(f"consent list --patient {child}")["consents"]] == [exclusion]
+    assert desk(f"patient close --patient {child} --as mum --yes")["erasures"] == [record]
+
+
+def test_a_parent_whom_an_exclusion_names_can_close_a_file_that_has_nothing_to_erase(desk: Desk) -> None:
+    child = child_of_both(desk, 32)
+    desk(f"consent exclude --patient {child} --as dad --to dad --category genetics")
+
+    assert desk(f"patient close --patient {child} --as dad --yes")["erasures"] == []
+
+
 def test_an_objector_claims_her_file_and_closes_it_in_one_step_that_can_be_repeated(desk: Desk) -> None:
     record = desk.add_record(desk.register(4))
     desk("patient object 4")
