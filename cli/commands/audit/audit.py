@@ -24,6 +24,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
+from functools import partial
 from typing import get_args
 
 import click
@@ -67,7 +68,13 @@ from cli.access_log import (
     show_permit_reuse,
 )
 from cli.command import CommandGroup, CommandResult, render_result
-from cli.commands.audit.study_disclosures import FETCHABLE, ExportWithoutEntry, find_exports_without_entry
+from cli.commands.audit.other_charts import fetch_other_charts
+from cli.commands.audit.study_disclosures import (
+    FETCHABLE,
+    ExportWithoutEntry,
+    FurtherExports,
+    find_exports_without_entry,
+)
 from cli.layout import (
     format_action_or_status,
     format_refusal,
@@ -716,13 +723,12 @@ def list_disclosures(
     period = period_query(from_s, until_s)
     found = _trail_since(session, did, from_s)
     since = str(period["from"])
-    lines = [parse_trail_entry(name_export(each, did)) for each in found.entries]
+    others = fetch_other_charts(session, did, partial(_trail_since, from_s=from_s))
+    lines, further = _entries_of_charts(session, {did: found} | others.trails, from_s, by)
+    gaps = [*dict.fromkeys((*others.gaps, *further.gaps))]
     unjustified = {line.case for line in lines if line.case and line.verdict == "unjustified"}
-    further = find_exports_without_entry(session, did, lines, from_s, by)
     # A hospital may have logged an export after the newest block.
     until = str(period["to"] or max([found.time, *(each.time for each in further.exports)]))
-    if further.exports:
-        lines = sorted([*lines, *further.exports], key=lambda line: line.time)
     # One entry for each disclosure that was served in the period. ``why`` has the exemption of each, or None.
     served = {
         (line.served_transaction, line.record, _log_line(line)): line
@@ -742,11 +748,12 @@ def list_disclosures(
     excluded = [{"why": each, "rule": _EXEMPTIONS[each], "count": n} for each, n in exempt.items()]
     entries = msgspec.to_builtins(listed)
     fields = {"patient": did, "from": since, "until": until, "disclosures": entries, "excluded": excluded}
-    if further.gaps:
-        fields["gaps"] = further.gaps
+    if gaps:
+        fields["gaps"] = gaps
     select_output_format(form)
     left_out = [] if is_whole else [f"{each['count']} left out, {each['rule']}" for each in excluded]
-    note = "\n".join([*left_out, *further.gaps])
+    included = [f"Includes the patient's other chart {session.wallet.shown(each)}." for each in others.trails]
+    note = "\n".join([*left_out, *included, *gaps])
     if form == "fhir":
         reads = [_as_read(served[each.transaction, each.record, each.line or None]) for each in listed]
         bundle = audit_event_bundle(reads, session.genesis, session.members(), are_disclosures=True)
@@ -762,6 +769,21 @@ def list_disclosures(
     if is_whole and listed:
         return shown.with_summary(lambda: Summary(sentence, body=_by_exemption(listed, zone), mark=None))
     return shown.listing(listed, sentence)
+
+
+def _entries_of_charts(
+    session: Session, trails: Mapping[str, TrailPage], from_s: int, by: str | None
+) -> tuple[list[AnnotatedTrailEntry], FurtherExports]:
+    """Return the entries of one patient's charts in the order of time, including the exports that have no entry."""
+    lines = list[AnnotatedTrailEntry]()
+    further = FurtherExports()
+    for chart, trail in trails.items():
+        own = [parse_trail_entry(name_export(each, chart)) for each in trail.entries]
+        found = find_exports_without_entry(session, chart, own, from_s, by)
+        lines += own
+        further.exports += found.exports
+        further.gaps += found.gaps
+    return sorted([*lines, *further.exports], key=lambda line: line.time), further
 
 
 def _six_years_ago() -> int:
