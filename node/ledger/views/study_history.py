@@ -49,6 +49,10 @@ def list_past_versions(ledger: Ledger, study_id: bytes) -> Iterator[PastVersion]
             if isinstance(event, StudyRegistered):
                 payload = decode_transaction(ledger.block(height).envelopes[index]).arguments
                 is_amendment = isinstance(payload, AmendStudy)
+                # A new registration closes the running version at once. An amendment does so only when it is approved.
+                if running and not is_amendment:
+                    yield replace(running, end_height=height)
+                    running = None
                 proposed[event.version] = PastVersion(
                     study=study_id,
                     researcher=event.researcher,
