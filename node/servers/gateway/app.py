@@ -383,6 +383,7 @@ class FhirGateway(Authenticator):
             interaction=wanted.interaction,
             spool=large,
             joint=scope["joint"],
+            is_head=request.method == "HEAD",
         )
         return await self._handlers[self._route_of(wanted)](fhir_request)
 

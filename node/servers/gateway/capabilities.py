@@ -385,7 +385,7 @@ def _methods(kind: str, rest: Sequence[str]) -> Mapping[str, RequestTarget]:
             found["POST"] = RequestTarget(kind, "read", name, operation.removeprefix("$"))
         case [operation] if _has_operation(kind, operation, is_of_type=True):
             found["POST"] = RequestTarget(kind, "read", "", operation.removeprefix("$"))
-    # HEAD for a record would be a read, which appears in the patient's trail.
+    # HEAD for a record would be a read, which appears in the patient's trail. A DocumentReference needs no read.
     if "GET" in found and kind not in {*RECORD_TYPES, "Binary", "Medication"} - {"DocumentReference"}:
         found["HEAD"] = found["GET"]
     # An operation that changes nothing may also be called by GET.

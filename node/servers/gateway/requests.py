@@ -602,7 +602,7 @@ class FhirRequest:
     """A supported request with a valid token.
 
     ``base`` is the server's address as the caller uses it. The names of ``headers`` are in lower case.
-    ``version`` is the one in the path, counted from 1.
+    ``version`` is the one in the path, counted from 1. If ``is_head``, the caller gets no body.
     """
 
     node: TokenSocketClient
@@ -620,6 +620,7 @@ class FhirRequest:
     interaction: str = ""
     spool: LargeRecordSpool = field(default_factory=LargeRecordSpool)
     joint: JointSearch = field(default_factory=JointSearch)
+    is_head: bool = False
 
     def derive_uuid(self, name: str) -> str:
         """Return a UUID for something that exists only in this response."""

@@ -419,12 +419,12 @@ class ChartSearchScan:
             result.gaps.add_refused(candidate.custodian, candidate.record, refusal)
 
     def _may_be_letter(self, candidate: Candidate) -> bool:
-        """Tell whether to read a record for its DocumentReference. A token that may only search reads none."""
+        """Tell whether to read a record for its DocumentReference. HEAD reads none, nor a token that only searches."""
         categories = candidate.entry.categories if candidate.entry else []
         is_letter = candidate.kind in (DOCUMENT, "Composition")
         if candidate.kind is None:
             is_letter = not LETTERS.isdisjoint(categories)
-        return is_letter and self._asked.caller.may(DOCUMENT, "r")
+        return is_letter and not self._asked.is_head and self._asked.caller.may(DOCUMENT, "r")
 
     def _rank(self, candidate: Candidate, resource: Resource) -> Rank | None:
         """Return the rank of a match; None if the resource does not match."""

@@ -108,6 +108,18 @@ async def test_a_list_of_letters_uses_up_no_read_of_a_consent(
     assert await values(south) == [1]
 
 
+async def test_a_head_request_for_a_letter_uses_up_no_read_of_a_consent(
+    north: Hospital, south: Hospital, chain: LiveChain
+) -> None:
+    letter, _ = await store(north, LETTER, result(1))
+    grant_reads(chain, 1)
+
+    found = await south.send("ito", "HEAD", f"/DocumentReference/{letter}")
+
+    assert (found.status_code, found.headers["etag"]) == (200, 'W/"1"')
+    assert await values(south) == [1]
+
+
 async def test_a_letter_that_is_asked_for_is_opened_under_a_consent_that_counts_reads(
     north: Hospital, south: Hospital, chain: LiveChain
 ) -> None:
