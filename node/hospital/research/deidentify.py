@@ -266,7 +266,7 @@ class Deidentifier:
                 codings = {(each["system"], each["code"]): each for each in found if each}
                 return {"coding": list(codings.values())} if codings else None
         extract = self._element(value, kind) if kind in ALLOWED else None
-        return None if kind in ("Ratio", "Range") and len(extract or ()) < _stated_parts(value, kind) else extract
+        return None if len(extract or ()) < _stated_parts(value, kind) else extract
 
     def _quantity(self, source: Resource) -> Resource | None:
         written = [str(source[name])[:_CODE_LENGTH_MAX] for name in ("code", "unit") if name in source] or [""]
@@ -289,7 +289,7 @@ class Deidentifier:
             mapped = self._local.get((address, typed)) or self._local.get(("", typed))
             return {"system": LOINC, "code": mapped} if mapped else None
         code = normalise_code(system, typed)
-        if code is None or (self._mrns and _digits(code) in self._mrns):
+        if code is None or _digits(code) in self._mrns:
             self.left_out["codes that are not valid"] += 1
             return None
         if (prefix := SYSTEMS[system].prefix) and isinstance(name := source.get("display"), str):
@@ -300,7 +300,7 @@ class Deidentifier:
         try:
             if self._dates == "exact":
                 parse_span_ms(text, "")
-            day = date.fromisoformat(text[:10] if len(text) >= 10 else (text + "-01-01")[:10])
+            day = date.fromisoformat((text + "-01-01")[:10])
         except (ValueError, FhirError):
             return None
         # An event of 95 years ago would tell an age that the band hides.
@@ -351,7 +351,7 @@ def _has_whole_dosage(source: Resource, extract: Resource) -> bool:
 
 
 def _stated_parts(source: Resource, kind: str) -> int:
-    """Return how many numbers a ratio or a range must keep. With one less, it would say something else."""
+    """Return how many numbers a ratio, a range or a reference range must keep. Fewer would say something else."""
     return 2 if kind == "Ratio" else len(source.keys() & {"low", "high"})
 
 
