@@ -8,4 +8,4 @@ import pytest
 
 def table(columns: str, rows: Mapping[str, tuple[Any, ...]]) -> pytest.MarkDecorator:
     """Run a test once for each row. A row's key says in words what its case is."""
-    return pytest.mark.parametrize(columns, rows.values(), ids=rows.keys())
+    return pytest.mark.parametrize(columns.split(", "), rows.values(), ids=rows.keys())
