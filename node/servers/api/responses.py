@@ -32,7 +32,7 @@ from node.formats.fhir.elements import operation_outcome
 from node.hospital.records.store.record_identity import Pairing
 from node.hospital.vault.errors import VaultError, VaultFullError, VaultUnreachableError
 from node.ledger.views.rendering import LIST_LENGTH_MAX, PAGE_LENGTH_MAX
-from storage.database import DatabaseCorruptError, DatabaseError
+from storage.database import DatabaseCorruptError, DatabaseError, DiskFailedError, DiskFullError
 
 T = TypeVar("T")
 log = logging.getLogger("caretrace.http")
@@ -176,6 +176,10 @@ async def handle_disk_error(
     elif isinstance(error, VaultUnreachableError):
         status = 503
         hint = "caretrace health shows when it is available again"
+    elif isinstance(error, DiskFullError):
+        hint = "free some space on the node's disk"
+    elif isinstance(error, VaultError | DiskFailedError):
+        hint = "run caretrace doctor on the node's machine, and see docs/operating/repair.md"
     return ProblemError(status, error.code, str(error), hint=hint).response(request.url.path)
 
 
