@@ -165,7 +165,9 @@ def test_a_spreadsheet_names_the_hospital_of_a_physician_who_had_no_access(netwo
 
     # West tells north of the attempt, and of its name, in the background.
     until(lambda: attempts() == [("north", "West Clinic", "")])
-    assert re.search(r"West Clinic +.*had no access", network.run(*auditing).stdout)
+    # The ledger has the same attempt as a refused read, and one attempt is one row.
+    (row,) = (line for line in network.run(*auditing).stdout.splitlines() if re.search("refused|no access", line))
+    assert re.search(r"ida +West Clinic +was refused", row)
 
 
 def test_an_auditor_lists_the_emergencies_of_other_hospitals_each_once(network: RunningNetwork, reads) -> None:
@@ -216,7 +218,7 @@ def test_an_auditor_without_keys_names_another_hospitals_physician(network: Runn
     network.ask("staff", "name", "ida", "Dr Ben Osei", "--node", "west")
     until(lambda: network.ask("staff", "list", "west", "--whole-ledger", *auditor)["names"])
     ambiguous = network.run("audit", "practitioner", "Dr Ben Osei", "--whole-ledger", *auditor)
-    assert f"{did} (south)" in ambiguous.stderr
+    assert f"{did} (physician at south)" in ambiguous.stderr
     assert network.ask("audit", "practitioner", "Dr Ben Osei", "--node", "south")["entries"]
 
 
@@ -328,8 +330,10 @@ def test_voters_learn_what_a_removal_costs(network: RunningNetwork) -> None:
 def test_an_auditor_sees_who_was_enrolled_and_which_proposal_got_a_vote(network: RunningNetwork, reads) -> None:
     listed = shown(network, "audit network --all --node south")
 
-    assert "enrol practitioner ben" in listed
-    assert set(re.findall(r"propose (p-\w+)", listed)) & set(re.findall(r"vote (p-\w+)", listed))
+    assert re.search(r"south +enrolled ben", listed)
+    # The id may be on the next line of its cell.
+    proposed = re.findall(r"made the proposal.*?(p-\w+)", listed, re.DOTALL)
+    assert set(proposed) & set(re.findall(r"voted on (p-\w+)", listed))
 
 
 def test_a_restore_test_does_not_shut_out_the_running_node(network: RunningNetwork) -> None:
