@@ -83,6 +83,7 @@ from node.ledger.contracts.entries import (
     RecordEntry,
 )
 from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.record_state import require_record
 from node.ledger.execution.quotas import RecordRequester, remaining_denial_quota
 from node.ledger.views.access import PractitionerChartRights, predict_refused_reads
 from node.ledger.views.disclosure import StateWithDisclosurePermits
@@ -283,6 +284,11 @@ class ReadPermitService:
         left = {IdKind.RECORD.id(wanted.record): each.code for wanted, each in foreseen.items()}
         refused += (_refused(record, code) for record, code in left.items() if record not in answered)
         return PermitDecisions(permits=tuple(permits), refused=tuple(refused), disclosed=disclosed)
+
+    def has_permit(self, user: UserWithKeys, record: str, purpose: str) -> bool:
+        """Tell whether this login can read a registered record again without a new transaction."""
+        wanted = _PermitKey(user.did, user.login.token_id, IdKind.RECORD.parse(record), purpose, "")
+        return self._valid_permit(wanted, require_record(self._ledger.state, wanted.record)) is not None
 
     async def _disclose(
         self, user: UserWithKeys, common: _BatchKey, wanted: Sequence[_PermitKey]

@@ -11,6 +11,7 @@ labels and days of a record. A permit ``is_new`` unless the ledger gave it for a
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from functools import partial
 from typing import NamedTuple
 from weakref import WeakValueDictionary
 
@@ -24,6 +25,7 @@ from caretrace.protocol.access import (
 from caretrace.protocol.ids import IdKind
 from node.hospital.ehr.gap_messages import FRESH_KINDS, SyncCoverageQuery
 from node.hospital.ehr.sync_triggers import types_in_categories
+from node.hospital.member.batching import run_concurrently
 from node.hospital.services import NodeServices
 from node.hospital.sso.access import ReadPermitService, ReleasedKeyAndCiphertext, purpose_of_read
 from node.hospital.sso.emergency import BreakGlassService
@@ -97,7 +99,10 @@ class BatchRecordReader:
             self._reading += 1
             try:
                 async with self._turn(user, patient, records) if request.is_search else nullcontext():
-                    found.update(await self._read_of(user, patient, records, purpose, is_search=request.is_search))
+                    read_part = partial(self._read_of, user, patient, purpose=purpose, is_search=request.is_search)
+                    parts = self._split_by_wait(user, records, purpose)
+                    for results in await run_concurrently([partial(read_part, part) for part in parts]):
+                        found.update(results)
             finally:
                 self._reading -= 1
 
@@ -129,6 +134,19 @@ class BatchRecordReader:
         if not any(treatment.is_counted(IdKind.RECORD.parse(each)) for each in records):
             return nullcontext()
         return self._counting.setdefault((user.did, patient), trio.Lock())
+
+    def _split_by_wait(self, user: UserWithKeys, records: Sequence[str], purpose: str) -> list[Sequence[str]]:
+        """Set apart the records that this login has read before. They are fetched while a disclosure awaits its block.
+
+        Without disclosures, one request fetches the keys of all.
+        """
+        if version_in_force(self._services.ledger.state) < DISCLOSURES_SINCE:
+            return [records]
+        new = list[str]()
+        known = list[str]()
+        for record in records:
+            (known if self._reads.has_permit(user, record, purpose) else new).append(record)
+        return [part for part in (new, known) if part]
 
     async def _ask_ehrs(self, user: UserWithKeys, records: Sequence[str]) -> None:
         """Have the hospitals ask their EHRs again if allergies or medicines are read by their ids."""

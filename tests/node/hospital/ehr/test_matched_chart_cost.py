@@ -7,6 +7,7 @@ from itertools import count
 from unittest.mock import Mock, patch
 
 import pytest
+import trio
 
 from caretrace.keys.did import encode_did
 from node.hospital.member.batching import run_concurrently
@@ -207,6 +208,37 @@ async def test_in_an_emergency_no_search_waits_for_another(north, south):
 
     assert [*map(types_in, responses)] == [["Condition"], ["Observation"]]
     assert (counts["POST /candidates"], counts["POST /joint-candidates"], counts["POST /readings"]) == (2, 0, 2)
+
+
+@pytest.mark.slow
+@in_region
+async def test_a_chart_that_has_grown_is_read_again_without_a_round_trip_after_its_disclosure(north, south):
+    gateway = await gateway_after_a_first_search(north, south)
+    headers = {"authorization": f"Bearer {await gateway.token('ito')}"}
+    search = partial(gateway.ask, "ito", "GET", f"/Observation?patient.identifier={south.system}|901", headers=headers)
+    await search()
+    north.put_fact("101", "Sodium", "Observation")
+    await north.report("A08", "101")
+    await south.region.settle()
+    height = south.region.chain.kept.head.height
+    request = DirectPeers.request
+    has_sent_keys = trio.Event()
+
+    async def disclose_after_keys(self, member, service, *rest):
+        if service == "custody.disclose":
+            await has_sent_keys.wait()
+        response = await request(self, member, service, *rest)
+        if service == "custody.keys":
+            has_sent_keys.set()
+        return response
+
+    with patch.object(DirectPeers, "request", disclose_after_keys), counting_requests() as counts:
+        bundle = await search()
+
+    found = (each["resource"] for each in bundle["entry"] if each["search"]["mode"] == "match")
+    assert sorted(each["code"]["text"] for each in found) == ["Potassium", "Sodium"]
+    assert (counts["custody.disclose"], counts["custody.keys"]) == (1, 1)
+    assert blocks_after(south.region.chain, height) == [["access.disclose"]]
 
 
 @pytest.mark.slow
