@@ -235,6 +235,22 @@ def test_the_latest_record_is_not_a_withdrawn_one(shared, chart):
     assert not out.exists()
 
 
+@pytest.mark.parametrize(
+    ("standing", "remarks"),
+    [(1, []), (2, ["Of 2 records, this one was added last."])],
+)
+def test_the_latest_record_is_not_called_newer_than_those_that_were_skipped(shared, chart, standing, remarks):
+    *_, wrong, misfiled = (chart.add("note.txt", b"note %d" % number) for number in range(standing + 2))
+    chart.grant()
+    shared.ask("record", "withdraw", wrong, "--node", "north")
+    shared.ask("record", "withdraw", misfiled, "--wrong-patient", "--node", "north")
+
+    latest = chart.get("--latest")
+
+    assert latest.stdout == f"note {standing - 1}"
+    assert [line for line in latest.stderr.splitlines() if "added last" in line] == remarks
+
+
 def test_a_second_export_names_the_corrected_and_misfiled_files_of_the_first(shared, chart):
     right, wrong, misfiled = (chart.add("note.txt", text) for text in (b"fine", b"potassium 41", b"Dear Otto"))
     chart.grant()

@@ -4,6 +4,7 @@ import shlex
 import sys
 from codecs import getincrementaldecoder
 from collections.abc import Callable
+from functools import partial
 from operator import attrgetter
 from pathlib import Path
 
@@ -49,7 +50,7 @@ _SNIFFED_BYTES = 8000
 @click.option("--case", "case_id", metavar="CASE", help="In this emergency, which you have opened.")
 @click.option("--access", metavar="ACCESS", help="Read again with an earlier permit that is still valid.")
 @click.option("--as", "who", metavar="NAME", help="Who reads.  [the only key; without a purpose, the --patient]")
-@click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [standard output]")
+@click.option("--out", metavar="FILE", type=FILE, help="The file to write or replace.  [standard output]")
 @with_signing_session
 def read_record_content(
     session: Session,
@@ -95,7 +96,7 @@ def read_record_content(
 
         views = StudyExtractReader(session, key, place)
 
-    def read(record: str) -> CommandResult:
+    def read(record: str, candidates: int = len(chosen)) -> CommandResult:
         request = ReadRequest(
             record=record,
             purpose=code,
@@ -109,7 +110,8 @@ def read_record_content(
         reading = read_record(session, key, resolve_read_request(session, key, request))
         fields = _reading_fields(reading, out, views.fields if views else {})
         text = format_fields(fields.items())
-        notes = [*remarks, *warnings_about(reading), views.warning if views else ""]
+        choice = f"Of {candidates:,} records, this one was added last." if candidates > 1 else ""
+        notes = [choice, *remarks, *warnings_about(reading), views.warning if views else ""]
         screen.end_line()
         if screen.is_binary:
             notes.append("It is not text, so it is not shown. To save it, repeat the command with --out FILE.")
@@ -149,11 +151,11 @@ def _explain_refusal(
     error.hint = " ".join([f"{advice}: caretrace", shlex.join(command), "--until 7d", *session.locator.options])
 
 
-def _read_latest(session: Session, chosen: list[str], read: Callable[[str], CommandResult]) -> CommandResult:
+def _read_latest(session: Session, chosen: list[str], read: Callable[..., CommandResult]) -> CommandResult:
     """Read the first record that is neither misfiled nor withdrawn. Only its custodian knows that."""
-    for record in chosen:
+    for skipped, record in enumerate(chosen):
         try:
-            answer = at_current_id(record, read)
+            answer = at_current_id(record, partial(read, candidates=len(chosen) - skipped))
         except CareTraceError as error:
             if error.code != "record.misfiled" or record == chosen[-1]:
                 raise
@@ -187,16 +189,13 @@ def _choose_records(
     records = sorted((each for each in listed if not each.entered_in_error), key=attrgetter("height"), reverse=True)
     if not records:
         raise selection.empty_error()
-    ids = [each.record for each in records]
-    if len(records) == 1:
-        return ids, selection.notes()
-    if permitted and not latest:
+    if len(records) > 1 and permitted and not latest:
         table = click.unstyle(format_brief_records(records[:_CHOICES_SHOWN], session.status.member, {}))
         hint = "give one as RECORD, or add --latest or --category; caretrace record export reads all"
         if not session.caller:
             hint += ". At their hospital, caretrace record list --names shows the file names"
         raise usage_error(f"{len(records):,} records match; the newest are:\n{table}", hint)
-    return ids, [f"Of {len(records):,} records, this one was added last.", *selection.notes()]
+    return [each.record for each in records], selection.notes()
 
 
 def _reading_summary(reading: Reading, out: Path | None, body: str = "") -> Summary:
