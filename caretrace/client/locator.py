@@ -160,7 +160,7 @@ class NodeAndWalletLocator:
                 "node.not_reachable",
                 f"there is no home of a node at {path}",
                 exit_code=Exit.UNREACHABLE,
-                hint="caretrace testnet up, or caretrace init, or name the node with --node",
+                hint="caretrace testnet up, or caretrace init, or name a node with --node or a test network with --dir",
             )
         return NodeClient(name, self.socket_of(path), timeout_s, partial(pid_holding_lock, path / "run" / "node.pid"))
 

@@ -275,9 +275,14 @@ def _add_several(session: Session, uploads: Sequence[_Upload], patient: str, who
             error.message = (
                 f"stopped at file {number} of {len(uploads)}, after adding {done}: {upload.title}: {error.message}"
             )
-            if records:
-                again = f"leave out the files before {upload.title}, or they are added twice"
-                error.hint = f"{error.hint}; {again}" if error.hint else again
+            if error.facts.get("pending"):
+                # The node has stored this file, so it must not be repeated either.
+                left = len(uploads) - number
+                advice = f"still to add: the {format_count(left, 'file')} after {upload.title}" if left else ""
+            else:
+                advice = f"leave out the files before {upload.title}, or they are added twice" if records else ""
+            if advice:
+                error.hint = f"{error.hint}; {advice}" if error.hint else advice
             error.facts |= {"records": records}
             raise
         records.append({"name": upload.name or None} | added.fields)
