@@ -32,7 +32,7 @@ from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import partial
 from importlib import import_module
 from pathlib import Path
-from typing import Any, Self
+from typing import Any, Self, TypeGuard
 
 import click
 from typing_extensions import override
@@ -280,6 +280,17 @@ _HINTS = {
 RUNNER = "runner"
 """In ``Context.meta``: a function that gets the context, the command's name and its work, and does that work."""
 _DISK_FULL = {errno.ENOSPC, errno.EDQUOT}
+_ONE_BY_ONE = "run it once for each"
+_SUBJECTS = {
+    **dict.fromkeys(("--gtin", "--lot", "--lots", "--serial", "--udi", "--sscc", "--quantity", "--ward"), _ONE_BY_ONE),
+    **dict.fromkeys(("--patient", "--practitioner", "--record", "--to", "--with"), _ONE_BY_ONE),
+    "--serials": "put the files into one folder, and name that",
+}
+"""Options that say what or whom a command is about, each with what to do about several.
+
+Click keeps only the last value of an option. That lets a script replace a default such as ``--node``. But a recall of
+two lots would succeed, and leave the first in use. So a second value of these options is refused.
+"""
 
 
 class _AnyCaseChoice(click.Choice[str]):
@@ -296,6 +307,11 @@ class _AnyCaseChoice(click.Choice[str]):
 
 class UnrepeatableOption(click.Option):
     """An option that is ``multiple`` only so that its command can refuse a second value. Click would drop the first."""
+
+
+def _names_one_subject(param: click.Parameter) -> TypeGuard[click.Option]:
+    # Subclasses refuse a second value in their own words.
+    return type(param) is click.Option and param.opts[0] in _SUBJECTS and not (param.multiple or param.is_flag)
 
 
 class CliCommand(click.Command):
@@ -324,6 +340,8 @@ class CliCommand(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Read the command's words, with the patient in either spelling."""
         try:
+            if not ctx.resilient_parsing:
+                self._refuse_second_subject(ctx, args)
             if self._patient_spelling and not ctx.resilient_parsing:
                 typed, _, _ = self.make_parser(ctx).parse_args(list(args))
                 args = [*self._patient_spelling.as_declared(ctx, typed), *args]
@@ -331,6 +349,17 @@ class CliCommand(click.Command):
         except click.UsageError as error:
             error.ctx = error.ctx or ctx  # Click leaves it out if an option lacks its value.
             raise
+
+    def _refuse_second_subject(self, ctx: click.Context, args: list[str]) -> None:
+        parser = self.make_parser(ctx)
+        subjects = [each for each in self.params if _names_one_subject(each)]
+        for option in subjects:
+            parser.add_option(obj=option, opts=option.opts, dest=option.name, action="append")
+        typed, _, _ = parser.parse_args(list(args))
+        for option in subjects:
+            if len({*typed.get(option.name or "", ())}) > 1:
+                name = option.opts[0]
+                raise click.UsageError(f"this command takes one {name}, so nothing was done: {_SUBJECTS[name]}", ctx)
 
     @override
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
