@@ -234,3 +234,26 @@ def test_a_recall_of_cases_without_their_packing_events_says_so(network):
     product(network, f"commission {cases} --expiry 2060-01-31 --serial 1")
 
     assert "GTIN of a case" in network.run(*f"product recall {cases} --node north".split()).stderr
+
+
+def test_the_manufacturer_is_told_that_a_member_without_a_report_is_missing_from_its_recall(network):
+    product(network, f"receive {ship(network, f'{OF_LOT} --serial 1')}", node="south")
+    product(network, f"recall {OF_LOT}")
+    north = network.nodes["north"].supply_chain
+    for worker in (north.reports, north.deliveries):
+        trio.run(worker.work, trio.run(worker.pending_jobs))
+
+    shown = network.run("product", "lot", *OF_LOT.split(), "--node", "north")
+
+    assert [each["member"] for each in product(network, f"lot {OF_LOT}")["holders"]] == ["north"]
+    assert "Only members that have reported are listed" in shown.stderr
+
+
+def test_the_document_of_a_cancelled_shipment_leads_to_the_list_of_shipments(network):
+    ship(network, f"{OF_LOT} --serial 1 --document PO-1")
+    product(network, "cancel PO-1")
+
+    refused = product(network, "receive PO-1", 2, "south")
+
+    assert refused["message"] == "no shipment that is on its way has the document 'PO-1'"
+    assert "product shipments" in refused["hint"]

@@ -179,6 +179,10 @@ def _find_shipment(session: Session, typed: str) -> str:
             # Its sender has chosen the document's number, so the receiver must see who that is.
             session.feedback.note(f"{typed} is the shipment {documented[found]}")
             return found
+        raise usage_error(
+            f"no shipment that is on its way has the document {typed!r}",
+            "see each shipment's id and status: caretrace product shipments",
+        )
     return resolve_id_prefix(session, IdKind.HOLDING, typed)
 
 

@@ -181,6 +181,11 @@ def list_shipments(session: Session, in_transit: bool) -> CommandResult:
     return shown.with_sentence(f"Found {format_count(len(rows), 'shipment')}.", body=body, mark=None)
 
 
+_ONLY_REPORTED = (
+    "Only members that have reported are listed as holders. One whose node is down is missing, or has old numbers."
+)
+
+
 @click.command("lot", cls=CliCommand, example="caretrace product lot --gtin 00614141123452 --lot A-17 --node maker")
 @gtin
 @click.option("--lot", metavar="LOT", required=True, help="The lot number.")
@@ -193,7 +198,8 @@ def show_lot(session: Session, gtin: str, lot: str) -> CommandResult:
     were recalled, expired or in quarantine when the ledger learned of it.
     """
     found, fields = call_operation(session, operations.LOT, operations.OneLot(gtin, lot))
-    return CommandResult(fields, format_fields(fields.items())).with_summary(lambda: _lot_summary(session, found))
+    note = _ONLY_REPORTED if found.holders else ""
+    return CommandResult(fields, format_fields(fields.items()), note).with_summary(lambda: _lot_summary(session, found))
 
 
 _AT_CONTAINER = {"packed": "into", "unpacked": "from", "dispensed": "from"}
