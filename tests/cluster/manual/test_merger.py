@@ -160,9 +160,14 @@ def test_east_has_names_staff_goods_and_the_log_once_also_after_another_adoption
     assert "Nora" in json.dumps(merger.ask("staff list", "east"))
     assert [each["member"] for each in merger.ask("practitioner list", "east")["practitioners"]] == ["east", "north"]
     looks = [each for row in merger.ask("audit patient pia --looks", "east")["looks"] for each in row["entries"]]
-    assert [(each["actor_name"], each["source"]) for each in looks if each["origin"] == "ehr"] == [
-        ("Nosy Clerk", "north/ehr")
-    ] * 2
+    logged = [(each["actor_name"], each["source"], each["what"]) for each in looks if each["origin"] == "ehr"]
+    assert sorted(logged) == [
+        ("Nosy Clerk", "north/ehr", ""),
+        ("Nosy Clerk", "north/ehr", ""),
+        # East's operator has asked about her erasures, and has searched for her number.
+        ("operator", "caretrace-offices", "list of records"),
+        ("operator", "caretrace-offices", "name and number"),
+    ]
     merger.ask(f"product ship --to south --gtin {GTIN} --serials {merger.write('one.txt', 'A1')}", "east")
     merger.ask(f"product recall --gtin {GTIN} --lot A-17 --class 1", "east")
 
