@@ -1,5 +1,6 @@
 """A member takes back a proposal that it has made by mistake."""
 
+import re
 from contextlib import contextmanager
 
 import pytest
@@ -38,7 +39,8 @@ def test_only_the_proposer_withdraws_and_can_then_propose_again(tmp_path):
 
         listed = network.ask("members", "proposals", "--node", "east")["proposals"]
         assert [(each["status"], each["withdrawn"]) for each in listed] == [("rejected", True)] * 3
-        assert network.run("members", "proposals", "--node", "east").stdout.count("withdrawn") == 3
+        shown = network.run("members", "proposals", "--node", "east").stdout
+        assert re.findall(r"withdrawn +(\d) +(\d)", shown) == [("1", "0")] * 3
 
 
 def test_before_version_8_the_proposer_is_told_what_to_do_instead(tmp_path):

@@ -175,7 +175,9 @@ def _proposal_row(session: Session, proposal: Proposal) -> list[object]:
     counts: list[int | None] = [proposal.approvals, proposal.rejections, proposal.quorum]
     if not _is_open(proposal):
         # The node counts as if it decided now, and the validators may have changed since the decision.
-        approved = [vote.approve for vote in proposal.votes]
+        # The ledger stores a withdrawal as the proposer's vote against.
+        votes = [vote for vote in proposal.votes if not (proposal.withdrawn and vote.member == proposal.member)]
+        approved = [vote.approve for vote in votes]
         counts = [approved.count(True), approved.count(False), None]
     return [
         short_id(proposal.proposal),
