@@ -121,9 +121,7 @@ def verify_vault(session: Session, backup: Path | None, fetch: bool, erased_too:
         sentence, details, mark=StatusMark.GOOD if is_ok else StatusMark.BAD
     )
     if damaged:
-        advice = (
-            SEND_AGAIN if fetch else "to fetch records that other members also have: caretrace vault verify --fetch"
-        )
+        advice = _advise_on_damage(has_tried_backup=backup is not None, has_fetched=fetch)
         text += f"\n\n{format_table(['DAMAGED', 'CODE', 'WHY'], rows, '')}\n\n{advice}"
     if unregistered:
         listed = format_table(["NOT ON THE LEDGER"], [[record] for record in unregistered], "")
@@ -131,6 +129,17 @@ def verify_vault(session: Session, backup: Path | None, fetch: bool, erased_too:
     return replace(checked, text=text, exit_code=Exit.OK if is_ok else Exit.UNVERIFIED)
 
 
+def _advise_on_damage(*, has_tried_backup: bool, has_fetched: bool) -> str:
+    advice = (
+        SEND_AGAIN if has_fetched else "to fetch records that other members also have: caretrace vault verify --fetch"
+    )
+    return f"{_NEEDS_KEY}\n{advice}" if has_tried_backup else advice
+
+
+_NEEDS_KEY = (
+    "--backup brings back only a record whose key this node still has. A restored node lacks the keys of records that "
+    "are newer than its backup, even if a later backup has them."
+)
 _NOT_ON_LEDGER = (
     "Nobody can read these. If the node is catching up, wait. If the ledger was reopened, have the records of the lost "
     "period sent again; then list these in lost-records.txt, and use --discard: docs/spec/lost-blocks.md"

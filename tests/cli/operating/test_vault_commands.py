@@ -61,6 +61,16 @@ def test_what_is_lost_comes_back_from_who_holds_it_and_the_rest_is_named_with_wh
     assert "Have each lost record sent again" in shown
 
 
+@pytest.mark.usefixtures("lost")
+def test_an_operator_learns_why_a_backup_may_not_bring_a_record_back(network: Operated) -> None:
+    (backup := network.folder / "earlier-vault").mkdir()
+
+    found = network.run(*VERIFY, "--backup", str(backup))
+
+    assert found.exit_code == 6
+    assert "only a record whose key this node still has" in found.output
+
+
 def test_the_reader_of_a_lost_record_is_told_to_look_for_a_later_version(
     network: Operated, lost: tuple[str, str]
 ) -> None:
