@@ -55,6 +55,7 @@ from node.hospital.backup.ledger.bucket import download_archive
 from node.hospital.backup.ledger.segments import ARCHIVE_FOLDER
 from node.hospital.backup.ledger.status import read_archive_status
 from node.hospital.backup.ledger.verification import verify_archive
+from node.hospital.backup.lost_sets import find_lost_sets
 from node.hospital.backup.sets import (
     BackupError,
     BackupFolder,
@@ -386,7 +387,7 @@ def verify_backup_folder(
     with Progress("verified", "records") as progress:
         found = verify_sets(backups, progress.tell)
     fields: dict[str, Any] = {"newest": newest, "backups": found.sets, "ciphertexts": found.blobs}
-    bad = found.bad
+    bad = found.bad | find_lost_sets(backups)
     words = None
     identities: list[Identity] = []
     if key_file:

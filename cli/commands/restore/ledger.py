@@ -30,38 +30,49 @@ if TYPE_CHECKING:
     from node.runtime.ledger_rebuild import RebuiltLedger
 
 
-def require_stopped_home_of_set(backups: BackupFolder, name: str, home: Home) -> None:
-    """Check that an existing home may get the blocks of these backups.
+def require_stopped_home_of_set(
+    backups: BackupFolder, name: str, home: Home, *, takes_only_blocks: bool = False
+) -> None:
+    """Check that a restore may continue in an existing home, and that no node runs there.
 
     Raises:
         CareTraceError: its node runs, it is another member's or network's, or it was restored from another set.
     """
-    manifest = backups.load(name)
-    if (manifest.member, manifest.chain_id) != (load_config(home, os.environ).name, load_genesis(home).chain_id.hex()):
-        detail = f"{home.path} exists, and is not the home of these backups of {manifest.member}"
-        raise CareTraceError("home.exists", detail, hint="choose another --home")
+    require_home_of_set(backups, name, home, takes_only_blocks=takes_only_blocks)
     if running_pid(home):
         raise usage_error(f"a node runs in {home.path}", f"caretrace stop {format_home_option(home.path)}")
-    require_same_set(backups, name, home)
 
 
-def require_same_set(backups: BackupFolder, name: str, home: Home) -> None:
-    """Refuse to finish the restore of one set when another is asked for, usually one that was made meanwhile.
+def require_home_of_set(backups: BackupFolder, name: str, home: Home, *, takes_only_blocks: bool = False) -> None:
+    """Refuse to finish the restore of one set when another is asked for: a newer one, or that of another folder.
 
-    A home with new keys passes, because the newer sets may be its own. So does a folder that ends before the home's
-    set, such as an offline copy from which the home only takes blocks.
+    A home with new keys passes, because the newer sets may be its own. If it ``takes_only_blocks``, so does a folder
+    that ends before the home's set, such as an offline copy.
 
     Raises:
-        CareTraceError: the home was restored from another set.
+        CareTraceError: the home is another member's or network's, or was restored from another set.
     """
-    restored = find_restored_set(home, load_config(home, os.environ))
-    if restored and restored != name and (restored in backups.names() or restored < name):
-        detail = f"{home.path} was restored from the backup {restored}, not {name}"
-        hint = (
-            f"to restore {name}, move the content of {home.path} away, and run this command again. "
-            f"To go on with the other one, add --set {restored}"
-        )
+    manifest = backups.load(name)
+    config = load_config(home, os.environ)
+    if manifest.member != config.name:
+        detail = f"{home.path} is the home of {config.name}, but these are backups of {manifest.member}"
+        hint = "choose another --home. If an earlier restore has filled it by mistake, move its content away"
         raise CareTraceError("home.exists", detail, hint=hint)
+    if manifest.chain_id != load_genesis(home).chain_id.hex():
+        detail = f"{home.path} exists, and is not the home of these backups of {manifest.member}"
+        raise CareTraceError("home.exists", detail, hint="choose another --home")
+    restored = find_restored_set(home, config)
+    if restored is None or restored == name:
+        return
+    is_in_folder = restored in backups.names()
+    if takes_only_blocks and not is_in_folder and name < restored:
+        return
+    folder = "" if is_in_folder else "name the folder that has it, and "
+    hint = (
+        f"to restore {name}, move the content of {home.path} away, and run this command again. "
+        f"To go on with the other one, {folder}add --set {restored}"
+    )
+    raise CareTraceError("home.exists", f"{home.path} was restored from the backup {restored}, not {name}", hint=hint)
 
 
 def has_keys_of_backup(home: Home) -> bool:

@@ -32,12 +32,14 @@ from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase_option
 from cli.passphrases import CliPassphraseSource
 from cli.preflight import force_option
 from cli.progress import Progress
+from cli.prompts import print_status
 from cli.service import find_stored_passphrase
 from cli.session import resolve_home
 from node.hospital.access_log.restore_time import write_restore_time
 from node.hospital.backup.backups import RestoredHome, restore_file
 from node.hospital.backup.backups import restore_home as restore_set
 from node.hospital.backup.encryption import load_backup_key
+from node.hospital.backup.lost_sets import find_lost_sets
 from node.hospital.backup.sets import (
     OWN_LOG,
     BackupFolder,
@@ -137,7 +139,7 @@ def restore_from_backup(
         raise usage_error("--ledger and --ledger-copy take neither --file nor --organisation-key")
     if (of_cold or own) and not (cold or with_ledger):
         raise usage_error("the passphrases of the organisation and the node require --organisation-key FILE")
-    chosen = name or backups.newest()
+    chosen = name or _choose_newest(backups)
     identities = load_backup_key(key_file, lambda: passphrases.of(key_file.name))
     if file:
         return _restore_file(backups, chosen, identities, place, file)
@@ -155,6 +157,12 @@ def restore_from_backup(
     if owner := find_service_owner(place):
         chown_home(place, owner)
     return _describe_restored_home(folder, chosen, restored, place)
+
+
+def _choose_newest(backups: BackupFolder) -> str:
+    for name, why in find_lost_sets(backups).items():
+        print_status(f"note: the newer backup {name} is left out: {why}")
+    return backups.newest()
 
 
 def _describe_restored_home(folder: Path, chosen: str, restored: RestoredHome, place: Home) -> CommandResult:
@@ -219,7 +227,7 @@ def _restore_with_ledger(
 
     copy = copy and ledger.require_ledger_in(copy)
     if home.config_file.exists():
-        ledger.require_stopped_home_of_set(backups, name, home)
+        ledger.require_stopped_home_of_set(backups, name, home, takes_only_blocks=True)
         begun = recovery.load_restore_progress(home)
         sentence = "The home exists, so only missing blocks were added."
     else:
@@ -269,7 +277,7 @@ def _recover(
     cold_passphrase = recovery.ask_key_passphrase([cold], cold.name, of_cold)
     begun = recovery.load_restore_progress(home)
     if begun:
-        ledger.require_same_set(backups, name, home)
+        ledger.require_home_of_set(backups, name, home)
     # An earlier command has restored this home, but has not replaced its keys.
     if begun is None and ledger.has_keys_of_backup(home):
         ledger.require_stopped_home_of_set(backups, name, home)

@@ -17,6 +17,7 @@ from cli.commands.restore.recovery import create_restore_progress
 from cli.passphrases import CliPassphraseSource
 from node.hospital.access_log.restore_time import read_restore_time
 from node.hospital.access_log.schemas import MONTH_SCHEMA
+from node.hospital.backup.sets import BackupFolder
 from node.hospital.vault.folder import PrivateFolder
 from node.hospital.vault.vault import Vault
 from node.settings.home import Home
@@ -133,6 +134,62 @@ def test_a_repeated_restore_continues_with_the_backup_that_the_operator_chooses(
 
     assert continued["backup"] == chosen
     assert with_older_archive["card"]
+
+
+def test_a_repeated_restore_does_not_continue_in_another_members_home(place: Path) -> None:
+    options = ("--key", "backup.key", *SEALED, "--home", "other", "--json")
+    create = ("backup", "create", "b", "--to", cheap_key(place), "--home", "north", "--json")
+    name = answer_of(caretrace(*create, folder=place))["backup"]
+    answer_of(caretrace("restore", "b", *options, folder=place))
+    create_restore_progress(Home(place / "other"), name, 0, {})
+    description = place / "b" / "sets" / f"{name}.json"
+    description.write_text(description.read_text().replace('"north"', '"south"'))
+
+    done = caretrace("restore", "b", *options, "--organisation-key", "north-organisation.key", folder=place)
+
+    assert "other is the home of north, but these are backups of south" in answer_of(done, 1)["error"]["message"]
+
+
+def test_a_repeated_restore_does_not_pass_over_an_older_backup_in_another_folder(place: Path) -> None:
+    options = ("--key", "backup.key", *SEALED, "--home", "other", "--json")
+    create = ("--to", cheap_key(place), "--home", "north", "--json")
+    older = answer_of(caretrace("backup", "create", "offline", *create, folder=place))["backup"]
+    pause(1)  # Each backup is named by its second.
+    newer = answer_of(caretrace("backup", "create", "b", *create, folder=place))["backup"]
+    answer_of(caretrace("restore", "b", *options, folder=place))
+
+    done = caretrace("restore", "offline", *options, "--organisation-key", "north-organisation.key", folder=place)
+
+    error = answer_of(done, 1)["error"]
+    assert f"the backup {newer}, not {older}" in error["message"]
+    assert f"name the folder that has it, and add --set {newer}" in error["hint"]
+
+
+def test_a_newest_backup_that_has_lost_its_description_is_named_until_the_next_backup(place: Path) -> None:
+    create = ("backup", "create", "b", "--to", cheap_key(place), "--home", "north", "--json")
+    older = answer_of(caretrace(*create, folder=place))["backup"]
+    pause(1)  # Each backup is named by its second.
+    newer = answer_of(caretrace(*create, folder=place))["backup"]
+    BackupFolder(place / "b").save_ledger_height(newer, 3)  # As after the backup of a node that has blocks.
+    (place / "b" / "sets" / f"{newer}.json").unlink()
+
+    verified = caretrace("backup", "verify", "b", folder=place)
+    restored = caretrace("restore", "b", "--key", "backup.key", *SEALED, "--home", "other", "--json", folder=place)
+    answer_of(caretrace(*create, folder=place))
+
+    assert verified.returncode == 6
+    assert f"sets/{newer}.json" in verified.stdout
+    assert answer_of(restored)["backup"] == older
+    assert f"sets/{newer}.json" in restored.stderr
+    assert caretrace("backup", "verify", "b", folder=place).returncode == 0
+
+
+def test_a_backup_that_is_being_written_or_removed_is_no_damage(place: Path) -> None:
+    answer_of(caretrace("backup", "create", "b", "--to", cheap_key(place), "--home", "north", "--json", folder=place))
+    (place / "b" / "sets" / "29990101T000000Z.age").touch()
+    (place / "b" / "sets" / "20000101T000000Z.ledger").touch()
+
+    assert caretrace("backup", "verify", "b", folder=place).returncode == 0
 
 
 def test_a_backup_without_a_named_key_is_encrypted_to_that_of_the_settings(place: Path) -> None:
