@@ -26,7 +26,7 @@ def task_kinds(hospital):
 
 
 def test_a_rollback_shows_an_undecided_form_as_a_refusal_and_the_next_upgrade_has_it_again(tmp_path):
-    with running_network(tmp_path / "n") as new:
+    with running_network(tmp_path / "n", "--protocol", "7") as new:
         north = Hospital(new, "north", "4711")
         north.connect_feed()
         name_the_form(new)
