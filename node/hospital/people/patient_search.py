@@ -225,7 +225,7 @@ class PatientSearch:
             detail = "give the name and the birth date" + ("" if everywhere else ", or the MRN")
             raise PatientSearchError("search.incomplete", detail, "birth_date" if query.name else "name")
         if query.birth_date and not parse_birth_dates(query.birth_date, self.today):
-            detail = "this is not a possible birth date; write it like 1951-02-09 or 9.2.1951"
+            detail = "this birth date is not possible, or not complete; write it like 1951-02-09 or 9.2.1951"
             raise PatientSearchError("search.birth_date", detail, "birth_date")
         if isinstance(who, bytes) and not query.birth_date:
             self.quotas.count_mrn(who, query.number, "add the patient's birth date")
