@@ -398,6 +398,7 @@ class Candidate(msgspec.Struct, frozen=True, kw_only=True):
     ``GET /v1/records/{record}`` returns, in a search for DocumentReferences. ``is_counted``: reading it may use up a
     read of a consent with limits. ``status`` is set if only its custodian knows that a file is not current.
     ``is_closed_message``: it is another hospital's HL7 v2 message, which is only a gap for the caller.
+    ``may_be_withdrawal``: it corrects or withdraws an earlier version, and its custodian has not said which.
     """
 
     record: str
@@ -410,6 +411,7 @@ class Candidate(msgspec.Struct, frozen=True, kw_only=True):
     is_counted: bool = False
     status: str = ""
     is_closed_message: bool = False
+    may_be_withdrawal: bool = False
 
 
 class Candidates(msgspec.Struct, frozen=True, kw_only=True):

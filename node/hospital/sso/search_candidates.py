@@ -31,7 +31,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.records.search.conversion_status import TYPES_OF_ORIGINALS
 from node.hospital.records.search.record_search import (
     CLOSED_MESSAGE,
-    DocumentStatus,
+    DocumentStatuses,
     RecordRelevanceRequest,
     RecordSearchHit,
     RecordSearchHits,
@@ -113,7 +113,10 @@ async def list_search_candidates(
     async def show(request: RecordSearchRequest, completeness: ChartCompleteness, hits: RecordSearchHits) -> Candidates:
         page = hits.found[: request.limit - 1]
         is_list = request.kind == DOCUMENT
-        statuses = await _find_statuses(services, request, page) if is_list else {}
+        statuses = await _find_statuses(services, request, page) if is_list else DocumentStatuses({}, set())
+        if is_list:
+            # Their custodians have not answered the search, so asking again would only delay it.
+            statuses.unanswered.update(load_versions(services.ledger.state, each.record)[-1] for each in hits.unsorted)
         shown = partial(_candidate, services.ledger.state, rights, statuses, height=hits.height, with_entry=is_list)
         silent = (RecordGap(member=member, cause="unreachable", types=[]) for member in hits.unanswered)
         found = Candidates(
@@ -153,7 +156,7 @@ def _request_to_custodians(asked: CandidateRequest, patient: bytes, reader: byte
 
 async def _find_statuses(
     services: NodeServices, search: RecordSearchRequest, hits: Sequence[RecordSearchHit]
-) -> dict[bytes, DocumentStatus]:
+) -> DocumentStatuses:
     """Ask about letters, which another record may replace, and about corrected records, which may be misfiled.
 
     The withdrawal of a letter covers its earlier versions, by whose ids clients know it.
@@ -166,8 +169,8 @@ async def _find_statuses(
         RecordRelevanceRequest(search.patient, search.reader, search.height, tuple(sorted(asked)))
     )
     for letter in letters:
-        if statuses.get(versions[letter][-1]) == "entered-in-error":
-            statuses[letter] = "entered-in-error"
+        if statuses.found.get(versions[letter][-1]) == "entered-in-error":
+            statuses.found[letter] = "entered-in-error"
     return statuses
 
 
@@ -232,7 +235,7 @@ def _fhir_type_of(hit: RecordSearchHit) -> str | None:
 def _candidate(
     state: StateReader,
     rights: PractitionerChartRights,
-    statuses: dict[bytes, DocumentStatus],
+    statuses: DocumentStatuses,
     match: RecordSearchHit,
     *,
     height: int,
@@ -241,9 +244,10 @@ def _candidate(
 ) -> Candidate:
     entry = RECORDS.get(state, match.record)
     assert entry is not None, "a search finds only registered records"
+    first = load_versions(state, match.record)[0]
     return Candidate(
         record=IdKind.RECORD.id(match.record),
-        first=IdKind.RECORD.id(load_versions(state, match.record)[0]),
+        first=IdKind.RECORD.id(first),
         position=match.position,
         is_placed=is_placed,
         kind=_fhir_type_of(match),
@@ -251,7 +255,8 @@ def _candidate(
         entry=_show_at(state, match.record, height) if with_entry or match.kind is None else None,
         custodian=latest_successor_or_self(entry.custodian, state),
         is_counted=rights.is_counted(match.record),
-        status=statuses.get(match.record, ""),
+        status=statuses.found.get(match.record, ""),
+        may_be_withdrawal=match.record in statuses.unanswered and match.record != first,
     )
 
 

@@ -136,9 +136,7 @@ class SearchGaps:
     def add_unanswered(self, members: Iterable[str]) -> None:
         """Let a search without matches fail, because these custodians have not answered it."""
         for member in members:
-            detail = f"{member} has not answered the search"
-            error = ProblemError(503, "custodian.unreachable", detail, hint="try again", retry_after_s=RETRY_AFTER_S)
-            self._refusal = self._refusal or error
+            self._refusal = self._refusal or _unreachable(f"{member} has not answered the search")
 
     def add_expired_snapshot(self, member: str) -> None:
         """Say that a page shows a newer chart than the pages before it. ``member`` is the reader's hospital."""
@@ -191,6 +189,14 @@ class SearchGaps:
         # A client would take "not found" for an empty result.
         if problem.status not in (404, 410):
             self._refusal = self._refusal or problem
+
+    def add_possible_withdrawal(self, candidate: Candidate) -> None:
+        """Add a version that is left out of a list, because FHIR has no status for "corrected or withdrawn"."""
+        member = candidate.custodian
+        detail = f"{member} has not said whether these records correct or withdraw earlier ones"
+        self._add("search.status_unknown", member, "unreachable", detail, f"{DOCUMENT}/{candidate.record}")
+        self._refusal = self._refusal or _unreachable(detail)
+        self.is_counted = False
 
     def add_unsearched(self, member: str, record: str) -> None:
         """Add a record of another type that may hold facts of the wanted one."""
@@ -257,6 +263,10 @@ def coverage_bundle_meta(searches: Sequence[SearchGaps]) -> Json:
     }
     meta = {name: each for name, each in meta.items() if each}
     return {"meta": meta} if meta else {}
+
+
+def _unreachable(detail: str) -> ProblemError:
+    return ProblemError(503, "custodian.unreachable", detail, hint="try again", retry_after_s=RETRY_AFTER_S)
 
 
 def _describe_unsearched(issue: _Issue) -> str:

@@ -227,6 +227,8 @@ class RecordSearchHandlers:
         )
         await scan.run(result := SearchResult(SearchGaps(DOCUMENT)), None, 1)
         found = [resource for _, resource in result.matches]
+        if not found and (refusal := result.gaps.refusal) and refusal.status == 503:
+            raise refusal
         if record.servable and not found:
             # The custodian knows more than the ledger, and does not list it for this caller.
             raise no_consent_error(request, "http.not_yours")
@@ -340,6 +342,10 @@ class ChartSearchScan:
                 self._add_misfiled(candidate, result)
             elif problem:
                 self._report_refusal(candidate, problem, result, is_offered=not is_list)
+            # Only a FHIR resource says itself that it is withdrawn. The withdrawal of a file repeats its content.
+            if candidate.may_be_withdrawal and not resource:
+                result.gaps.add_possible_withdrawal(candidate)
+                continue
             if is_list:
                 entry = msgspec.convert(candidate.entry, LedgerRecordEntry, from_attributes=True)
                 listed = build_document_reference(

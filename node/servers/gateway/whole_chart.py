@@ -317,6 +317,8 @@ class _MixedScan(ChartSearchScan):
                     result.gaps.add_unsearched_candidate(candidate)
                 if candidate.record in opened.unnamed:
                     result.gaps.add_unknown_medication(candidate.custodian, candidate.first)
+            elif candidate.may_be_withdrawal and not resource:
+                result.gaps.add_possible_withdrawal(candidate)
             elif DOCUMENT in self._kinds:
                 letter = resource if kind == DOCUMENT else opened.headers.get(candidate.record)
                 listed = build_document_reference(self._asked, entries[candidate.record], self._patient, letter)

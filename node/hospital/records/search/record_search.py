@@ -201,6 +201,13 @@ class RecordSearchHits(NamedTuple):
     unanswered: list[str]
 
 
+class DocumentStatuses(NamedTuple):
+    """The records that are not current, and those about which their custodian has not answered."""
+
+    found: dict[bytes, DocumentStatus]
+    unanswered: set[bytes]
+
+
 class _Candidate(NamedTuple):
     """A record that may match, and the lowest position that it can have. It ``is_placed`` once that is exact."""
 
@@ -381,20 +388,23 @@ class RecordSearchService:
 
     async def relevances(self, request: RecordRelevanceRequest) -> dict[bytes, Relevance]:
         """Ask the custodians of some records. Those of a custodian that does not answer have no relevance."""
-        return await self._ask_custodians(RELEVANCE_SERVICE, self._own_relevances, request)
+        found, _ = await self._ask_custodians(RELEVANCE_SERVICE, self._own_relevances, request)
+        return found
 
-    async def statuses(self, request: RecordRelevanceRequest) -> dict[bytes, DocumentStatus]:
+    async def statuses(self, request: RecordRelevanceRequest) -> DocumentStatuses:
         """Ask the custodians which of some files are not current, although the ledger has no later version."""
-        return await self._ask_custodians(STATUS_SERVICE, self._own_statuses, request)
+        return DocumentStatuses(*await self._ask_custodians(STATUS_SERVICE, self._own_statuses, request))
 
     async def _ask_custodians(
         self,
         service: PeerRpcMethod[RecordRelevanceRequest, tuple[tuple[bytes, _Fact], ...] | None],
         find_own: Callable[[RecordRelevanceRequest], tuple[tuple[bytes, _Fact], ...] | None],
         request: RecordRelevanceRequest,
-    ) -> dict[bytes, _Fact]:
+    ) -> tuple[dict[bytes, _Fact], set[bytes]]:
+        """Return what the custodians say of some records, and the records of those that have not answered."""
         state = self._context.state
         found = dict[bytes, _Fact]()
+        unanswered = set[bytes]()
         by_member = defaultdict[str, list[bytes]](list)
         for record in request.records:
             by_member[latest_successor_or_self(self._entry(record).custodian, state)].append(record)
@@ -405,6 +415,8 @@ class RecordSearchService:
                 response = await in_thread(find_own, its, reads_only=True)
             else:
                 response = await service.try_request(self._context.peers, member, its)
+            if response is None:
+                unanswered.update(its.records)
             # Attack: a custodian keeps the records of another hospital out of the chart.
             told = dict(response or ())
             found.update({record: told[record] for record in its.records if record in told})
@@ -412,7 +424,7 @@ class RecordSearchService:
         async with trio.open_nursery() as nursery:
             for member in by_member:
                 nursery.start_soon(ask, member)
-        return found
+        return found, unanswered
 
     @STATUS_SERVICE.handler
     async def on_status_request(self, peer: str, request: RecordRelevanceRequest) -> _Statuses:

@@ -815,6 +815,37 @@ async def test_a_message_is_superseded_while_another_one_replaces_its_letter(tow
 
 
 @slow
+@pytest.mark.parametrize("is_misfiled", [False, True])
+async def test_a_withdrawal_is_not_listed_as_current_while_its_custodian_is_down(town, is_misfiled):
+    kept = await town.ingest(b"A letter", categories=("document",))
+    wrong = await town.ingest(b"A wrong letter", categories=("document",))
+    withdrawal = IdKind.RECORD.id(await withdraw(town, wrong, is_misfiled=is_misfiled))
+    del town.town.south.peers.nodes["north"]
+
+    current, gaps = await town.resources("DocumentReference", filters={"status": "current"})
+
+    assert [each["id"] for each in current] == [IdKind.RECORD.id(kept)]
+    assert f"correct or withdraw earlier ones: DocumentReference/{withdrawal}" in str(gaps)
+    await town.town.gateway.ask("ito", "GET", f"/DocumentReference/{withdrawal}", 503)
+
+
+@slow
+async def test_a_letter_that_opens_is_listed_although_its_custodian_tells_no_status(town):
+    await town.ingest(letter_message(10, "T02", "D1", "Draft"))
+    await town.ingest(letter_message(11, "T08", "D1", "Edited"))
+    withdrawal = IdKind.RECORD.id(await withdraw(town, await town.ingest(b"Wrong", categories=("document",))))
+    town.north.record_search._own_statuses = lambda _: None
+
+    letters, _ = await town.resources("DocumentReference", filters={"status": "current", "type": "DS"})
+
+    assert [each["meta"]["versionId"] for each in letters] == ["2"]
+    query = {"identifier": f"{URI_SYSTEM}|{encode_did(PIA.key)}"}
+    chart = await town.town.gateway.ask("ito", "GET", "/Patient/$everything", params=query)
+    assert withdrawal not in [each["resource"].get("id") for each in chart["entry"]]
+    assert f"correct or withdraw earlier ones: DocumentReference/{withdrawal}" in str(chart)
+
+
+@slow
 async def test_a_custodian_tells_a_status_only_to_the_hospital_of_a_permitted_reader(town):
     withdrawal = await withdraw(town, await town.ingest(ccd(HEPARIN)))
     catalogue = town.town.south.record_search
