@@ -9,7 +9,7 @@ from pathlib import Path
 
 from caretrace.answers.status import Status
 from caretrace.client.errors import usage_error
-from caretrace.protocol.versions import RELEASED
+from caretrace.protocol.study import PARTICIPATION_SINCE
 from testnet.actors import NetworkActors
 from testnet.cluster import Cluster
 from testnet.medicine import vote_for_sample_prefix
@@ -59,8 +59,9 @@ def add_samples(cluster: Cluster, report_progress: Callable[[str], None]) -> Non
     """
     wallet = cluster.folder / "wallet"
     actors = NetworkActors(cluster, wallet)
-    if actors.node(actors.place(0)).get("/v1/status", Status).protocol_version < RELEASED:
-        raise usage_error(f"--samples requires protocol version {RELEASED}", "a new network, without --protocol")
+    if actors.node(actors.place(0)).get("/v1/status", Status).protocol_version < PARTICIPATION_SINCE:
+        detail = f"--samples requires protocol version {PARTICIPATION_SINCE} or later"
+        raise usage_error(detail, "a new network, without --protocol")
     samples_folder(cluster).mkdir(exist_ok=True)
     for name, content in _FILES.items():
         (samples_folder(cluster) / name).write_text(f"{content}\n", encoding="utf-8")
