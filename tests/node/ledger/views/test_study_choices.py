@@ -115,6 +115,7 @@ BY_DELEGATE = together(delegate(SAM), joined_by_consent(delegate=SAM))
         "stopped, and a rule": ([STOPPED, public_rule()], "paused"),
         "the same in its last second": ([ending(NOW_S, stopped_ms=THEN_MS), public_rule()], "paused"),
         "the same under protocol version 6": ([STOPPED, public_rule(), version(6)], ""),
+        "under version 7": ([STOPPED, public_rule(), version(7)], "paused"),
         "stopped, and a rule that has ended": ([STOPPED, public_rule(ended_ms=NOW_MS)], ""),
         "stopped, and a rule that names it": ([STOPPED, public_rule(studies=(STUDY,))], ""),
         "stopped, and a rule for notes": ([STOPPED, public_rule(categories=("note",))], ""),
