@@ -310,6 +310,8 @@ class UnrepeatableOption(click.Option):
 
 
 def _names_one_subject(param: click.Parameter) -> TypeGuard[click.Option]:
+    if "--until" in param.opts:
+        return False  # Its other spelling, --to, names a day.
     # Subclasses refuse a second value in their own words.
     return type(param) is click.Option and param.opts[0] in _SUBJECTS and not (param.multiple or param.is_flag)
 

@@ -40,3 +40,9 @@ def test_a_script_can_repeat_a_value_and_replace_its_own_defaults(shared: Operat
     line = "record list --patient pia --node nowhere --timeout 20 --patient pia --node north --timeout 30"
 
     assert "records" in shared.ask(*line.split())
+
+
+def test_a_script_can_replace_the_last_day_of_a_period(shared: Operated) -> None:
+    line = "patient searches --from 2026-01-01 --to 2025-01-01 --to 2026-01-02 --node north"
+
+    assert shared.ask(*line.split())["searches"] == []
