@@ -59,6 +59,7 @@ class AccessPermit(ActorNames, kw_only=True):
     member: str
     access: Id
     state: str
+    # The code of the reason, if it is "not-served".
     why: Omittable[str] = UNSET
     unreachable_since: Omittable[Time] = UNSET
     record: Id
@@ -74,6 +75,7 @@ class AccessPermit(ActorNames, kw_only=True):
     case: Id | None
     until: Time
     height: int
+    # The blocks in which it was served and received; null until then.
     served_height: int | None
     received_height: int | None
     # The id of the request. It is null if this node lacks that block.

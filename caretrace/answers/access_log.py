@@ -50,6 +50,7 @@ class LogLook(Struct, kw_only=True, tag_field="origin"):
     action: str
     purpose: str | None
     outcome: str
+    # The short name of the patient's id under which the log has this entry.
     log: str
     actor_name: str | None = None
     actor_role: str | None = None
@@ -58,6 +59,7 @@ class LogLook(Struct, kw_only=True, tag_field="origin"):
 class EhrLook(LogLook, kw_only=True, tag="ehr"):
     """An access in one of the hospital's own systems, the ``source``."""
 
+    # What was accessed, in the words of the source.
     what: str
     source: str
 
@@ -66,6 +68,7 @@ class RepeatLook(LogLook, kw_only=True, tag="repeat"):
     """The hospital has released a record's key again under the same permit."""
 
     record: str
+    # The id of the permit.
     access: str
     actor_member: str | None = None
     category: str | None = None
@@ -97,10 +100,13 @@ class LogCoverage(Struct, kw_only=True):
     hospital: str | None
     ask: str | None
     patient: Did | None
+    # The period of which the member has a log.
     since: Time | None = None
     until: Time | None = None
+    # "name", "role" or "withheld".
     names: str | None = None
     reason: str | None = None
+    # The short names of the patient's ids that have entries.
     logs: list[str] = []
     sources: list[SourceDays] = []
     # "listed": the list has the member's entries for this patient. "no-number": the member knows no MRN of hers.

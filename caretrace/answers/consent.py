@@ -44,15 +44,18 @@ class Provision(Struct, kw_only=True):
     period: Period
     practitioners: list[Did]
     members: list[str]
+    # Each is a member and a role, such as "north/physician".
     roles: list[str]
     care_teams: list[Id]
     studies: list[Id]
+    # Of "read", "correct" and "share".
     actions: list[str]
     purposes: list[str]
     categories: list[str]
     tags: list[Hex]
     records: list[Id]
     days: Days
+    # Its exceptions.
     provisions: list["Provision"]
     labels: list[str] = []
 
@@ -86,16 +89,21 @@ class Consent(Struct, kw_only=True, dict=True):
     dormant_for: list[DormantRecipient] = []
     paused: bool = False
     paused_for: list[Did] = []
+    # Whether an exclusion also holds against break-glass access.
     emergency: bool
     provision: Provision
+    # The studies that the patient lets have her stored records, with her name.
     with_names: list[Id] = []
     takes_part: list[Id] = []
     """The studies in which the patient has agreed to take part, with their exports."""
     withheld: bool = False
+    # Each practitioner gets at most this many permits, for at most ``records_max`` records. Null is no limit.
     uses: int | None
     records_max: int | None
+    # Who has signed for the patient; null if she has.
     delegate: Did | None
     delegate_excluded: bool = False
+    # When the patient gave the consent, if that was earlier and elsewhere.
     dated: str | None
     height: int
     time: Time
@@ -168,6 +176,7 @@ class ReadCheck(Struct, kw_only=True):
     may_refuse: Omittable[list[str]] = UNSET
     consent: Omittable[Id] = UNSET
     ground: Omittable[str] = UNSET
+    # The position of the provision that has decided, such as "provision 2.1".
     provision: Omittable[str] = UNSET
     because: Omittable[str] = UNSET
     sealed: Omittable["SealedCheck"] = UNSET
@@ -179,6 +188,7 @@ class SealedCheck(Struct, kw_only=True):
 
     patient: Did
     member: str
+    # The result if the encrypted rule makes the patient a participant.
     if_participant: ReadCheck
     is_decided: bool
 
@@ -208,6 +218,7 @@ class TriedRead(Struct, kw_only=True):
     time: Time
     height: int
     transaction: Hex
+    # What really happened then: "ok" or "refused".
     outcome: str
     code: str
     actor: Did
@@ -216,9 +227,11 @@ class TriedRead(Struct, kw_only=True):
     category: str
     purpose: str
     decision: str
+    # The position of the draft's provision that decides, such as "provision 2.1".
     provision: str | None
     because: str
     excluded_by: Id | None = None
+    # The record holders, which know more than this node and can be stricter.
     may_refuse: list[str] = []
 
 
@@ -287,8 +300,10 @@ class ConsentRequest(ActorNames, kw_only=True):
     member: str
     purpose: str
     categories: list[str]
+    # The end of the consent that it asks for.
     until: Time
     time: Time
+    # When the request expires without an answer.
     ends: Time
     answered: Time | None
     answered_by: Did | None

@@ -11,10 +11,12 @@ class CaptureResult(Struct, kw_only=True):
 
     event_id: Omittable[str] = msgspec.field(default=UNSET, name="eventID")
     hash: Omittable[str] = UNSET
+    # "known": it was captured before, or the ledger has it already.
     status: str
     transactions: Omittable[list[Hex]] = UNSET
     code: Omittable[str] = UNSET
     detail: Omittable[str] = UNSET
+    # Codes for what the ledger does not prove of a captured event. ``detail`` explains them.
     observed: Omittable[list[str]] = UNSET
 
 

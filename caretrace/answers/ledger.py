@@ -91,11 +91,14 @@ class Block(Struct, kw_only=True):
     parent: Hex
     time: Time
     proposer: str
+    # Numbers the sets of validators.
     epoch: int
+    # The consensus view in which it was first proposed. ``view`` is that of its certificate.
     first_view: int
     tx_count: int
     tx_bytes: int
     tx_root: Hex
+    # Covers the digest and the result of every block below.
     history_root: Hex
     state_root: Omittable[Hex] = UNSET
     outcomes_root: Omittable[Hex] = UNSET
@@ -139,6 +142,7 @@ class StoppedJob(Struct, kw_only=True):
 class LedgerDamage(Struct, kw_only=True):
     """The first damaged place in the ledger."""
 
+    # Null if the damage belongs to no block.
     height: int | None
     area: str
     why: str
@@ -175,6 +179,7 @@ class VaultReport(Struct, kw_only=True):
     ok: bool
     records: int
     damaged: list[RecordDamage]
+    # The records that were repaired from a backup.
     restored: list[Id]
     discarded: Omittable[list[Id]] = UNSET
     not_on_ledger: Omittable[list[Id]] = UNSET
@@ -193,8 +198,11 @@ class AccessLogReport(Struct, kw_only=True):
 
     ok: bool
     seals: int
+    # The entries that match their checkpoints.
     lines: int
+    # The entries that cannot be checked, because the log no longer knows their patients.
     forgotten: int
+    # The ranges of checkpoints whose entries the member no longer has.
     lost_seals: list[list[int]]
     changed: list[ChangedSeal]
 

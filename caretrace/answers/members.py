@@ -27,12 +27,16 @@ class Member(Struct, kw_only=True):
     """
 
     name: str
+    # Of "validator" and "observer"; empty once it is removed.
     roles: list[str]
+    # Whether it is among the current validators.
     validates: bool
     removed: bool
+    # The member that has taken it over, at the time ``succeeded``.
     successor: str | None = None
     succeeded: Time | None = None
     predecessors: list[str] = []
+    # Whether it treats patients. Only then may its practitioners open emergencies.
     treats: bool | None = None
     second_needed_after: Time | None = None
     addresses: list[str]
@@ -43,6 +47,7 @@ class Member(Struct, kw_only=True):
     keys_replaced: Time | None
     officers: Omittable[Officers] = UNSET
     next_officers: NextOfficers | None = None
+    # Until when its node may start validating.
     seat_offered_until: Time | None = None
 
 
@@ -59,17 +64,24 @@ class ProposedChange(Struct, kw_only=True):
 
     kind: str
     name: str | None
+    # Whether a declared treatment lets a hospital's clinicians read without a consent.
     permits: Omittable[bool] = UNSET
     practitioner: Omittable[Did] = UNSET
+    # "ethics" appoints the ``practitioner`` as an ethics board, and null ends that.
     office: Omittable[str | None] = UNSET
     role: Omittable[str] = UNSET
+    # The new officers' keys, and how many of them are ``needed`` to sign.
     keys: Omittable[list[Hex]] = UNSET
     needed: Omittable[int] = UNSET
+    # The officers change without a week's wait, because the old keys are stolen.
     at_once: Omittable[bool] = UNSET
+    # An upgrade: the protocol version, and ``at`` what time it takes effect.
     version: Omittable[int] = UNSET
     at: Omittable[Time] = UNSET
+    # A GS1 company prefix, and whether the member ``holds`` it from now on.
     prefix: Omittable[str] = UNSET
     holds: Omittable[bool] = UNSET
+    # Whether the member oversees products, and so may recall any lot.
     regulates: Omittable[bool] = UNSET
     treats: Omittable[bool] = UNSET
     successor: Omittable[str] = UNSET
@@ -94,9 +106,11 @@ class Proposal(Struct, kw_only=True):
     """
 
     proposal: Id
+    # The proposer.
     member: str
     change: ProposedChange
     evidence: str | None
+    # "open", "accepted", "rejected", "expired" or "overtaken"; "too late" for an upgrade accepted after its time.
     status: str
     height: int
     time: Time
@@ -123,6 +137,7 @@ class Evidence(Struct, kw_only=True):
     member: str
     node_key: Hex
     reporter: str
+    # The epoch, view and height of the two votes.
     epoch: int
     view: int
     height: int

@@ -16,6 +16,7 @@ class PatientMessage(Struct, kw_only=True):
     id: Hex
     hospital: str
     patient: Did
+    # A request is a "complaint", "correction" or "erasure". Notices have kinds such as "recall" and "unjustified".
     kind: str
     time: Time
     author: Did | None
@@ -23,6 +24,7 @@ class PatientMessage(Struct, kw_only=True):
     due: Time | None
     outcome: str | None
     ended: Time | None
+    # The details are destroyed, as the author or the patient wanted.
     is_erased: bool
     is_new: bool
     sealed: bytes
@@ -60,14 +62,18 @@ class ReceivedRequest(Struct, kw_only=True):
     author: Did
     time: Time
     due: Time
+    # The request's text.
     words: str
+    # Who has accessed the data, or a record's title.
     about: str
+    # The time of the access that it is about. ``reference`` is that access's id.
     look_time: str
     reference: str
     record: Id | None
     category: str | None
     corrected_by: Id | None
     erasure: str | None
+    # The holders that keep the record despite its erasure, because of a law.
     retained_by: list[str] = []
     outcome: str | None
     ended: Time | None

@@ -28,6 +28,7 @@ class BlockSummary(Struct, kw_only=True):
     height: int
     time: Time
     signers: list[str]
+    # How many validators there were, of which the ``signers`` have signed.
     validators: int
     tx_count: int
     calls: list[CallSummary]

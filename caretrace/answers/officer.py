@@ -84,14 +84,16 @@ class ListScope(Struct, kw_only=True):
 
     from_: Time = msgspec.field(name="from")
     until: Time | None
+    # The list has the entries after this checkpoint.
     after_seal: int | None
+    # The newest checkpoint when the list was made; null if there was none.
     seal: int | None
     is_pending: bool = False
     listed: Omittable[Time] = UNSET
 
 
 class PatientVisit(Struct, kw_only=True):
-    """Accesses of one account to one patient, close together in time."""
+    """Accesses of one account to one patient on one day, in the hospital's time zone."""
 
     account: StaffAccount
     first: Time
@@ -99,6 +101,7 @@ class PatientVisit(Struct, kw_only=True):
     count: int
     failed: int
     acts: list[str]
+    # The kinds of data that were accessed, without those of the ``failed`` attempts.
     kinds: list[str]
     patient: KnownPatient
 
@@ -108,6 +111,7 @@ class AccountSearch(Struct, kw_only=True):
 
     time: Time
     typed: str
+    # It was an emergency, and all hospitals were asked.
     everywhere: bool
     found: list[KnownPatient]
 
@@ -118,10 +122,12 @@ class AccountActivity(Struct, kw_only=True):
     accounts: list[StaffAccount]
     scope: ListScope
     visits: list[PatientVisit]
+    # How many visits there are, also beyond those listed. ``accesses`` counts their single accesses.
     total: int
     accesses: int
     searches: list[AccountSearch]
     searches_total: int
+    # The entries of the search log that cannot be read.
     searches_damaged: int
     ask_also: list[str] = []
     """Other hospitals that see more accesses of these accounts, or know the names of listed patients."""
@@ -130,8 +136,10 @@ class AccountActivity(Struct, kw_only=True):
 class UnusualLook(PatientVisit, kw_only=True):
     """A visit that is unusual for these ``reasons``, with the verdict of a review, if any."""
 
+    # The id by which a verdict names it.
     look: str
     reasons: list[str]
+    # "justified", "unjustified" or "unclear", with the officer's ``reason``.
     verdict: str | None
     reason: str | None
 
@@ -141,9 +149,11 @@ class UnusualLooks(Struct, kw_only=True):
 
     list_id: str
     scope: ListScope
+    # How many visits were examined. A treatment has ``explained`` some, and others are ``unusual``.
     visits: int
     explained: int
     unusual: int
+    # How many unusual visits have each reason.
     reasons: dict[str, int]
     gaps: dict[str, int]
     looks: list[UnusualLook]
@@ -206,9 +216,12 @@ class OfficerCases(Struct, kw_only=True):
     list_id: str
     changes: int
     scope: ListScope
+    # The hospital's time zone, if it is set.
     zone: str | None
+    # How many visits were examined, and how many of them a treatment has ``explained``.
     visits: int
     explained: int
+    # How many cases there are, and how many of them are ``open``.
     total: int
     open: int
     cases: list[OfficerCase]
@@ -257,6 +270,7 @@ class SignedReview(Struct, kw_only=True):
     number: int | None
     officer: Omittable[ActingOfficer] = UNSET
     note: Omittable[str] = UNSET
+    # How many accesses the reviewed list had. ``gaps`` counts what it could not check.
     listed: Omittable[int] = UNSET
     gaps: Omittable[dict[str, int]] = UNSET
     time: Time
@@ -264,6 +278,7 @@ class SignedReview(Struct, kw_only=True):
     findings: list[ReviewFinding]
     forgotten: Omittable[int] = UNSET
     digest: Hex
+    # The checkpoint of the access log that covers it; null until it has one.
     sealed_in: int | None
     problems: list[str]
 
@@ -274,7 +289,9 @@ class ReviewHistory(Struct, kw_only=True):
     reviews: list[SignedReview]
     total: int
     is_intact: bool
+    # Why the reviews differ from the ledger's checkpoints; null if they match.
     mismatch: str | None
+    # The log has lost checkpoints.
     lost_seals: bool
 
 
@@ -286,6 +303,7 @@ class AffectedPatient(KnownPatient, kw_only=True):
     accesses: int
     kinds: list[str]
     acts: list[str]
+    # Whether treatments explain every access; null if that is not known.
     explained: bool | None
 
 
@@ -349,6 +367,7 @@ class OfficeSignature(Struct, kw_only=True):
 
     time: Time
     office: str
+    # The user's id at the OpenID provider.
     sub: str
     name: str
     method: str
@@ -372,6 +391,7 @@ class LogDelivery(Struct, kw_only=True):
     lines: int
     first: Time | None
     last: Time | None
+    # Its import was marked as a mistake.
     is_mistaken: bool
 
 

@@ -14,6 +14,7 @@ class NumberComparison(Struct, kw_only=True):
     """How the MRNs in an imported file compare with the known ones. The ``ignored`` ones identify nobody here."""
 
     patient: Did
+    # "known"; "first" if no MRN of the patient was known; "unfamiliar" if only other ones were.
     standing: str
     ignored: Omittable[list[str]] = UNSET
 
@@ -79,10 +80,12 @@ class MoveProgress(Struct, kw_only=True):
 
     patient: Did
     numbers: list[str]
+    # The MRNs that stay with the patients from whom the records move.
     kept_numbers: list[str]
     moved: list[MovedRecord]
     refused: list[UnreadableRecord]
     left: list[Id]
+    # The records of which the node cannot tell whose they are. A person must decide.
     undecided: list[Id]
 
 
@@ -182,9 +185,13 @@ class PatientSearchNote(ActorNames, kw_only=True):
     number: str
     name: str
     birth_date: str
+    # The DID that was looked up, instead of an MRN or a name.
     patient: str
+    # It was an emergency, and all hospitals were asked.
     everywhere: bool
+    # This hospital's MRNs of the patients who were shown; DIDs for those of other hospitals.
     found: list[str]
+    # The patient was forgotten, and what was typed about them is removed.
     forgotten: bool = False
 
 
@@ -208,6 +215,7 @@ class IdentityCheckNote(Struct, kw_only=True):
     """Who has checked that a ``key`` is the patient's or their guardian's, and by what evidence."""
 
     key: Did
+    # "photo-id", "birth-certificate", "court-order", "known-to-staff" or "other".
     evidence: str
     by: str
     time: Time
@@ -229,12 +237,16 @@ class PatientFile(Struct, kw_only=True):
     birth_date: str | None
     number: str | None
     unclaimed: bool
+    # The block in which the patient has claimed the chart; null if she has not.
     claimed_height: int | None
+    # Another member knows the unclaimed patient too, so a claim needs two members.
     second_member_needed: bool
+    # The patient has objected to a chart without a key.
     objected: bool
     checks: list[IdentityCheckNote]
     pages: str | None = None
     """The address of the pages on which patients claim a chart, for the letter. It is null after a death."""
+    # This hospital's desk may help to replace her lost key.
     desk_recovery: Omittable[bool] = UNSET
     keys_to_confirm: Omittable[list[Did]] = UNSET
     accounts_to_recover: Omittable[list[Did]] = UNSET
@@ -320,6 +332,7 @@ class OtherFile(Struct, kw_only=True):
     patient: Did
     member: str
     separated_by: str | None
+    # "match", "possible" or "distinct"; "ended" if one chart has lost its MRNs to another.
     grade: Omittable[str] = UNSET
 
 

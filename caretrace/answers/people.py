@@ -11,34 +11,39 @@ class Delegation(Struct, kw_only=True):
     """What somebody may do for a patient, and until when. Members have attested a guardian."""
 
     delegate: Did
+    # Of "read" (her records), "consent" (grant, revoke and exclude) and "care-team" (change her teams).
     scopes: list[str]
     until: Time
+    # The members that have attested a guardian; empty for a delegate whom the patient has chosen.
     attested_by: list[str] = []
 
 
 class PendingRecovery(Struct, kw_only=True):
-    """A new key that waits to replace a patient's lost one.
-
-    ``desk`` is the hospital, if its desk has named the key, and ``confirming_desk`` likewise.
-    """
+    """A new key that waits to replace a patient's lost one. Two parties must name it: people, or hospitals' desks."""
 
     new_key: Hex
+    # The first party that has named the key. ``confirmed_by`` is the second, or null until there is one.
     started_by: Did
     confirmed_by: Did | None
+    # When the wait after the confirmation is over, in which the old key can object; null before a confirmation.
     finishes: Time | None
+    # When the recovery expires, unless it was finished.
     ends: Time
+    # The hospital, if its desk is the first party. ``confirming_desk`` is the same for the second.
     desk: Omittable[str] = UNSET
     confirming_desk: Omittable[str] = UNSET
 
 
 class Recovery(Struct, kw_only=True):
-    """Who may recover a patient's key. If all are at one ``shared_hospital``, they cannot help.
+    """Who may recover a patient's key. If all belong to one ``shared_hospital``, they cannot do it.
 
     ``desk`` is the hospital whose registration desk may do it after an identity check, together with one of the
     ``parties``. If there are none, another hospital's desk confirms.
     """
 
+    # The people whom the patient has chosen. Two parties must name her new key.
     parties: list[Did]
+    # Set if all of them belong to this hospital. The ledger lets no single member take over a patient.
     shared_hospital: str | None = None
     under_way: list[PendingRecovery]
     desk: Omittable[str] = UNSET
@@ -62,6 +67,7 @@ class MovedPractitioner(Struct, kw_only=True):
     """Somebody who has changed hospital. These ``consents`` and ``scopes`` wait for the patient's confirmation."""
 
     practitioner: Did
+    # Their former hospital.
     before: str
     member: str
     time: Time
@@ -82,21 +88,29 @@ class Person(Struct, kw_only=True):
     member: str
     present_member: str = ""
     signing_key: Hex
+    # The public key with which others encrypt to this person.
     sealing_key: Hex
+    # Only patients have the fields from here to ``moved_practitioners``. These members have records of hers.
     custodians: Omittable[list[str]] = UNSET
     successions: Omittable[list[Succession]] = UNSET
     delegates: Omittable[list[Delegation]] = UNSET
+    # Null if she has chosen nobody to recover her key, and for a hospital's staff and service clients.
     recovery: Omittable[Recovery | None] = UNSET
+    # A hospital has registered her without a key, and she has none yet.
     unclaimed: Omittable[bool] = UNSET
     moved_practitioners: Omittable[list[MovedPractitioner]] = UNSET
+    # Only practitioners have the fields from here on.
     role: Omittable[str] = UNSET
+    # They log in, and their hospital keeps their key.
     kept_by_member: Omittable[bool] = UNSET
     former_dids: Omittable[list[Did]] = UNSET
     valid_from: Omittable[Time] = UNSET
     valid_until: Omittable[Time] = UNSET
     revoked: Omittable[Time | None] = UNSET
+    # Of the enrolment: "valid", "revoked", "expired", "not_yet_valid", or "removed" if their member is.
     status: Omittable[str] = UNSET
     name: Omittable[str | None] = UNSET
+    # The caller may not learn the name.
     name_withheld: Omittable[bool] = UNSET
 
 
@@ -131,6 +145,7 @@ class PractitionersPatient(Struct, kw_only=True):
 
     patient: Did
     member: str
+    # The practitioner may read now, for at least one purpose.
     let_in: bool
     purposes: list[str]
     until: Time | None
@@ -177,6 +192,7 @@ class PatientLink(Struct, kw_only=True):
     link: Id
     time: Time
     other: Did | None
+    # The same message, encrypted for each reader.
     sealed: list[Hex]
 
 
@@ -194,10 +210,13 @@ class RecoveryProgress(Struct, kw_only=True):
     counts as one person.
     """
 
+    # The patient has chosen people or a desk for a recovery.
     possible: bool
     people: int
+    # These two times are as in ``PendingRecovery``.
     finishes: Time | None
     ends: Time | None
+    # As in ``Person``.
     unclaimed: bool = False
     ways: Omittable[list[Literal["desk", "people"]]] = UNSET
 
@@ -209,10 +228,14 @@ class KeyBackup(Struct, kw_only=True):
     Each is null if the node does not know it.
     """
 
+    # The id by which it is fetched. Only the owner of the passkey or the recovery code can compute it.
     place: Hex
+    # The public signing key of the secrets in ``sealed``.
     key: Hex
+    # "passkey", or "sheet" for a recovery code.
     kind: str
     made_s: int
+    # ``site`` and ``credential`` identify a passkey.
     site: str
     credential: Hex
     sealed: Hex
@@ -225,6 +248,7 @@ class OtherBackupCopy(Struct, kw_only=True):
     """The other hospital that keeps a patient's key backups, and whether it has ``confirmed`` this list."""
 
     member: str
+    # The address of its pages, if this node knows it.
     address: str | None
     confirmed: bool
 
@@ -232,17 +256,22 @@ class OtherBackupCopy(Struct, kw_only=True):
 class KeyBackups(Struct, kw_only=True):
     """A patient's key backups, and the hospitals that keep them."""
 
+    # The time of this list. A change names it, as the list that it replaces.
     time_ms: int
+    # This is one of the two hospitals that keep them. Only those accept changes.
     kept_here: bool
+    # The second hospital that this list names. The next list must name ``next_keeper``.
     keeper: str | None
     next_keeper: str | None
     other_copy: OtherBackupCopy | None
+    # The backups.
     boxes: list[KeyBackup]
 
 
 class GivenNames(Struct, kw_only=True):
     """The names that a patient gives to other people. ``sealed`` is encrypted to her key, or empty."""
 
+    # This is the patient's own hospital, which alone stores the names.
     kept_here: bool
     sealed: bytes
 
@@ -262,8 +291,10 @@ class MailAddress(Struct, kw_only=True):
 
     address: str
     language: str
+    # Whether messages may name the practitioner, and show the end of another patient's DID.
     names: bool
     refused: bool
+    # It was chosen with a key that the person has replaced since.
     by_earlier_key: bool
 
 
@@ -271,6 +302,7 @@ class MailAddresses(Struct, kw_only=True):
     """A person's ``confirmed`` address, and a ``pending`` one that waits for its code."""
 
     hospital: str
+    # This node sends e-mail, and is that of the person's ``hospital``.
     available: bool
     confirmed: MailAddress | None
     pending: MailAddress | None

@@ -38,6 +38,7 @@ class SubmittedAct(Struct, kw_only=True):
     """One transaction of a supply chain operation, and the holding or the quarantine that it creates."""
 
     transaction: Hex
+    # A holding is the ledger's entry for goods that are held together.
     holding: Id | None
     quarantine: Id | None
 
@@ -57,7 +58,9 @@ class PackStep(Struct, kw_only=True):
     transaction: Hex
     height: int
     member: Omittable[str | None] = UNSET
+    # The GS1 number on the container's label.
     sscc: Omittable[str] = UNSET
+    # The shipment was refused, or nobody has answered it in time.
     came_back: Omittable[bool] = UNSET
     from_: Omittable[str] = msgspec.field(default=UNSET, name="from")
     to: Omittable[str] = UNSET
@@ -96,6 +99,7 @@ class PackVerdict(Gs1Responder, kw_only=True):
 
     gtin: str
     serial: str
+    # Why not: "unknown", "wrong-lot", "expired", "recalled", "quarantined", "dispensed" or "duplicate-scan".
     verdict: str
     reason: str | None
     lot: str | None
@@ -140,6 +144,7 @@ class LotInStock(Struct, kw_only=True):
     gtin: str
     lot: str
     expiry: Time
+    # The whole lot is recalled. ``recalled_packs`` counts the recalled packs that the member holds.
     recalled: bool
     packs: int
     recalled_packs: int = 0
@@ -220,6 +225,7 @@ class LotHere(Struct, kw_only=True):
     """
 
     held: int
+    # The serial numbers of recalled packs that it holds. ``recalled_packs`` also counts those not listed.
     recalled: list[str] = []
     recalled_packs: int = 0
     patients: list[Did]
@@ -235,6 +241,7 @@ class UnusablePack(Struct, kw_only=True):
     """A pack that was ``given`` out when it was already unusable."""
 
     serial: str | None
+    # "recalled", "expired" or "quarantined".
     reason: str
     given: Time
     reported: Time
@@ -253,9 +260,11 @@ class LotStatus(Struct, kw_only=True):
     maker: str
     expiry: Time
     recalled: bool
+    # From 1, the most serious, to 3.
     level: int | None
     recaller: str | None
     recalled_at: Time | None
+    # Codes of ``caretrace.protocol.product.RecallReason``.
     reasons: Omittable[list[str]] = UNSET
     holders: Omittable[list[RecallReport]] = UNSET
     here: Omittable[LotHere] = UNSET
@@ -275,14 +284,18 @@ class QuarantinedPacks(Struct, kw_only=True):
     """Packs in quarantine. The ``status`` is ``open``, ``overdue``, or the finding."""
 
     quarantine: Id
+    # A finding is "cleared" or "illegitimate".
     status: str
+    # "suspect", "damaged", "missing", "returned", "scanned-twice" or "serial-twice".
     reason: str
+    # The member that has asked for it; null if the packs' holder has.
     member: str | None
     gtin: str
     lot: str
     maker: str
     units: int
     time: Time
+    # The deadline for a finding.
     due: Time
     resolver: str | None
     resolved: Time | None
@@ -308,9 +321,12 @@ class CounterVerdict(Struct, kw_only=True):
     """
 
     answer: str
+    # "green", "amber" or "red".
     colour: str
     may_give: bool
+    # The pack would be genuine and here, if this node were not offline.
     may_give_unchecked: bool
+    # Its dispensing can still be undone.
     may_undo: bool
     gtin: Omittable[str] = UNSET
     serial: Omittable[str] = UNSET
@@ -319,6 +335,7 @@ class CounterVerdict(Struct, kw_only=True):
     given: Omittable[Time] = UNSET
     given_by: Omittable[Did | None] = UNSET
     reported: Omittable[bool] = UNSET
+    # The code of a wrong setting of the scanner.
     fault: Omittable[str | None] = UNSET
     product: Omittable[Product | None] = UNSET
     expires: Omittable[Time] = UNSET
@@ -369,6 +386,7 @@ class Custody(Struct, kw_only=True):
 
     manufacturer: str
     ways: list[list[CustodyStep]]
+    # How many further ways are left out.
     more_ways: int
 
 
@@ -437,9 +455,11 @@ class RecallNotice(Struct, kw_only=True):
     gtin: str
     lot: str
     level: int | None
+    # The serial numbers of the recalled packs here, as ``recalled`` in ``LotHere``.
     shelf: list[str]
     recalled_packs: int
     patients: list[Did]
+    # This, ``returned`` and ``unnamed`` are as in ``LotHere``.
     possibly: list[Did] = []
     wards: list[str]
     product: Product | None = None
@@ -518,6 +538,7 @@ class UnreportedPack(Struct, kw_only=True):
     serial: str | None
     lot: str | None = None
     given: Time
+    # Why the ledger has refused it; null while it waits.
     refusal: str | None
 
 
@@ -585,6 +606,7 @@ class ImplantEntry(Struct, kw_only=True):
     recorded_by: Did | None
     moved_here: Time | None
     recalled: bool
+    # As in ``ImplantedDevice``.
     possibly: bool
     level: int | None
     reasons: list[str]

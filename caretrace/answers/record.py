@@ -20,21 +20,28 @@ class Record(Struct, kw_only=True):
     record: Id
     patient: Did
     custodian: str
+    # The custodian, or after a merger its successor.
     present_custodian: str = ""
     servable: bool
+    # The main one of its ``categories``.
     category: str
     categories: list[str] = []
+    # They stand for its sensitivity labels, and are keyed for each patient.
     tags: list[Hex]
     year: int | None
+    # Its first and its last year.
     years: list[int | None] | None = None
     commitment: Hex
     height: int
     time: Time
+    # Its position among the record's versions, from 1. It ``amends`` the one before.
     version: int
     amends: Id | None
     newest: Id
     versions: list[Id]
+    # The members that have it and have not destroyed it.
     holders: list[str]
+    # The members that still have a copy which the patient has taken back.
     taken_back: list[str] = []
     erasure: str | None
     waits_until: Time | None = None
@@ -117,7 +124,9 @@ class RecordOverview(Struct, kw_only=True):
 
     kinds: list[CategoryCount]
     custodians: list[str]
+    # A member other than the custodian holds one of the records.
     has_copies: bool
+    # How many records the summary has.
     in_summary: int
     records: list[OverviewRecord]
     newest: Omittable[Id] = UNSET
@@ -185,8 +194,10 @@ class Correction(Struct, kw_only=True):
     requested_by: Did
     time: Time
     transaction: Hex
+    # The version that has corrected the record.
     correction: Id | None
     refused: Time | None
+    # The transaction that has refused the request.
     refusal: Hex | None
     reason: Omittable[str | None] = UNSET
     refusal_reason: Omittable[str | None] = UNSET
@@ -213,6 +224,7 @@ class HolderAnswer(Struct, kw_only=True):
     member: str
     answer: str | None
     destroyed: Time | None
+    # Why it retains the record, ``until`` a time: a code of ``caretrace.protocol.codes.RETENTION_BASES``.
     basis: str | None
     until: Time | None
     transaction: Hex | None
@@ -243,6 +255,7 @@ class Erasure(Struct, kw_only=True):
 
     record: Id
     patient: Did
+    # "not-requested", "requested", "complete", or "incomplete" if only removed members have not answered.
     status: str
     requested: Time | None
     transaction: Hex | None
@@ -277,12 +290,15 @@ class FiledRecord(Struct, kw_only=True):
     """
 
     answer: str = ""
+    # The reason for the ``answer``, or what the sender must clarify.
     why: str = ""
+    # What the node has guessed about its classification, as text.
     guesses: list[str] = []
     record: Omittable[Id] = UNSET
     bytes: Omittable[int] = UNSET
     first: Omittable[Id] = UNSET
     version: Omittable[int] = UNSET
+    # The labels that it got from other records.
     inherited: Omittable[list[str]] = UNSET
     transaction: Omittable[Hex] = UNSET
     status: Omittable[str] = UNSET
@@ -349,10 +365,12 @@ class MisfiledRecord(Struct, kw_only=True):
     patient: Did
     type: str
     wrong: list[str]
+    # How it is stored. ``right`` is what its content says.
     filed: StoredFiling
     right: RightFiling
     guesses: list[str]
     entered_in_error: bool
+    # Its content is about another patient.
     another_patient: bool
 
 
@@ -382,6 +400,7 @@ class MixedUpRecord(Struct, kw_only=True):
     """A record that is duplicated, merged or wrongly replaced. ``sure``: the node can correct it by itself."""
 
     record: Id
+    # ``IngestMistake`` in ``node.hospital.records.corrections.misfiled`` explains each kind, and its ``other`` record.
     kind: str
     other: Id | None
     why: str

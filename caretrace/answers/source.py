@@ -89,6 +89,7 @@ class SourceStatus(Struct, kw_only=True):
     does not know. They protect nothing.
     """
 
+    # The address of the EHR's FHIR server. It last ``answered`` at that time.
     fhir: str | None
     outage: str | None
     answered: Time | None
@@ -133,6 +134,7 @@ class SourceFile(Struct, kw_only=True):
 
     patient: Did
     number: str
+    # How many resources are copied, without the withdrawn ones.
     copied: int
     left: list[str]
     failure: str | None

@@ -14,7 +14,9 @@ class StaffDid(Struct, kw_only=True):
     member: str
     name: str | None
     role: str
+    # As in ``people.Person``.
     status: str
+    # They log in, and the hospital keeps their key.
     is_login: bool
     fhir_user: str | None
 
@@ -30,6 +32,7 @@ class PossibleDuplicate(Struct, kw_only=True):
 
     newer: StaffDid
     older: StaffDid
+    # The operator has mapped one account to the other, or both have the same ``fhirUser``, or the same name.
     reasons: list[Literal["mapped", "fhir-user", "name"]]
 
 
@@ -63,6 +66,7 @@ class LoginAccount(Struct, kw_only=True):
     issuer: str
     subject: str
     former_dids: list[Did]
+    # The account that the operator has said this person will have.
     mapped_to: NewAccount | None
 
 

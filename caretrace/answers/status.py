@@ -56,6 +56,7 @@ class Upgrade(Struct, kw_only=True):
 
     version: int
     at: Time
+    # The same time as ``at``.
     at_ms: int
     member: str
 
@@ -142,7 +143,9 @@ class Reopening(Struct, kw_only=True):
     height: int
     statement: Hex
     missing: int
+    # Its state in words, such as "waits for signatures" or "done".
     is_: str = msgspec.field(name="is")
+    # The transactions above the newest block that this node had stored with its votes.
     in_flight: list[Hex]
 
 
@@ -159,19 +162,26 @@ class Status(Struct, kw_only=True):
     member: str
     network: str
     chain_id: Hex
+    # The consensus engine.
     engine: str
+    # Numbers the sets of validators.
     epoch: int
+    # The node's role in words, and what it waits for.
     membership: str
     height: int
+    # The time of the newest block.
     time_ms: int
     block_hash: Hex
     state_root: Hex
+    # The current consensus view. The ``primary`` is its leader.
     view: int
     primary: str | None
     validators: list[str]
+    # The voting validators that the node reaches.
     voters: list[str] = []
     peers: list[Peer]
     quorum: Quorum
+    # How many transactions wait for a block.
     mempool: int
     ready: bool
     release: Omittable[str] = UNSET
@@ -182,10 +192,13 @@ class Status(Struct, kw_only=True):
     warnings: Omittable[list[str]] = UNSET
     duties: Omittable[list[Duty]] = UNSET
     cannot_exchange_records_with: Omittable[list[str]] = UNSET
+    # How many clients have written here lately, and lack the next or the newest protocol version.
     older_programs: Omittable[int] = UNSET
     history_from: Omittable[int] = UNSET
+    # The node does not fetch older blocks than this.
     history_days: Omittable[int] = UNSET
     quarantine: Omittable[list[QuarantinedLedger]] = UNSET
+    # How much of the state was not compared with its tree since the ledger was opened.
     state_unchecked_percent: Omittable[int] = UNSET
     recovery: Omittable[Reopening] = UNSET
     zone: Omittable[str] = UNSET
@@ -237,6 +250,7 @@ class Hospitals(Struct, kw_only=True):
     service_key: Hex
     hospitals: list[Hospital]
     notice: str | None = None
+    # This member can register unclaimed charts now.
     registers_without_key: bool = False
     desk_recovery: Omittable[bool] = UNSET
     lost_periods: Omittable[list[LostPeriod]] = UNSET

@@ -58,6 +58,7 @@ class TrailLine(ActorNames, kw_only=True):
     actor: str
     member: str
     action: str
+    # The patient, if a delegate has acted.
     for_: Omittable[Did] = msgspec.field(default=UNSET, name="for")
     patient: Did | None
     record: Id | None
@@ -65,6 +66,7 @@ class TrailLine(ActorNames, kw_only=True):
     custodian: str | None
     purpose: str | None
     consent: Id | None
+    # What permits a read without a consent: "treatment" or "legal-claim".
     ground: Omittable[str] = UNSET
     outcome: str
     code: str
@@ -72,10 +74,12 @@ class TrailLine(ActorNames, kw_only=True):
     case: Omittable[Id] = UNSET
     reason: Omittable[str | ResearchTerms | None] = UNSET
     verdict: Omittable[str] = UNSET
+    # The practitioner of a second hospital who has agreed to an emergency.
     second: Omittable[Did] = UNSET
     review_by: Omittable[Time] = UNSET
     reviewed: Omittable[Time | None] = UNSET
     access: Omittable[Id] = UNSET
+    # Null unless the entry is a permitted read.
     served: bool | None = None
     until: Omittable[Time] = UNSET
     served_transaction: Omittable[Hex] = UNSET
@@ -89,10 +93,14 @@ class TrailLine(ActorNames, kw_only=True):
     left: Omittable[list[Id]] = UNSET
     amends: Omittable[Id] = UNSET
     repeats: Omittable[Id] = UNSET
+    # How many tags a correction has dropped.
     labels_removed: Omittable[int] = UNSET
+    # The entry registers an unclaimed chart, or claims one.
     without_key: Omittable[bool] = UNSET
+    # Why a holder retains a record despite its erasure.
     basis: Omittable[str] = UNSET
     other_member: Omittable[str] = UNSET
+    # The member that has reported a listing of records.
     reporter: Omittable[str] = UNSET
     practitioner: Omittable[Did] = UNSET
     start: Omittable[Time] = UNSET
@@ -103,15 +111,21 @@ class TrailLine(ActorNames, kw_only=True):
     categories: Omittable[list[str]] = UNSET
     ends: Omittable[Time] = UNSET
     proposal: Omittable[Id] = UNSET
+    # The member whose key has signed two contradicting votes.
     equivocator: Omittable[str] = UNSET
     field: Omittable[str] = UNSET
     detail: Omittable[str] = UNSET
+    # How many records the transaction names. Each has its own entry.
     together: Omittable[int] = UNSET
+    # The count of refusals, once it is beyond a limit. The trail then has only each doubling.
     refused_so_far: Omittable[int] = UNSET
+    # The patient's own hospital.
     sponsor: Omittable[str | None] = UNSET
+    # The actor is the patient's own account, which has activated this chart.
     is_patient: Omittable[bool] = UNSET
     approve: Omittable[bool] = UNSET
     change: Omittable[ProposedChange] = UNSET
+    # The proposals that have ended with this entry.
     decided: Omittable[list[ProposalDecision]] = UNSET
 
     @property

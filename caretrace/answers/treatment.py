@@ -12,6 +12,7 @@ class Treatment(Struct, kw_only=True):
     patient: Did
     member: str
     status: str
+    # "inpatient", "outpatient", "day-care", "home-care" or "referral".
     reason: str
     start: Time
     end: Time
