@@ -17,6 +17,8 @@ That happens within a page, so ``folded_by`` tells clients how to combine those 
 
 Example: a physician asks for three records, and the patient has excluded one. The response has two ``reads`` with their
 keys, and one entry in ``refused``. The patient's trail shows all three.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 import logging

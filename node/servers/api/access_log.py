@@ -22,6 +22,8 @@ Reading an access history:
 
 Example: with ``limit=2``, the trail gives entries of 10:00 and 9:00 and has more. A log gives one of 8:00. The page has
 the first two, and ``next`` is 9:00. The log's entry waits, because the trail may still have one of 8:30.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 import logging

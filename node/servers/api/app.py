@@ -10,6 +10,8 @@ if it has a route without a declaration. If the supply chain (``trade``) is unav
 The middleware that is added last runs first. So a request passes the limit on requests, the files of the web pages, the
 mark of a node that may be behind, the compression of lists (only for people), and the access control, in this order.
 The access control must be inside the compression, because it reads responses to log the patients in them.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 import re

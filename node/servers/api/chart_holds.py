@@ -6,6 +6,8 @@ and copies, or all records if that member is or was the patient's hospital (docs
 
 A *possible match* is a chart that may be the same person's. Its exclusions apply to this chart too, until somebody
 *separates* the two. Their link then has the grade ``distinct``. In names, a ``file`` is a chart.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 import logging

@@ -16,6 +16,8 @@ forbids them, whatever the consents say. Both are in one table, and consist of *
 
 Example: a patient has a consent for all physicians, and has excluded her neighbour, who is one. His check of her record
 gets a plain denial. Her own check about him, with ``as``, also says that the exclusion decides.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 from functools import partial

@@ -2,6 +2,8 @@
 
 A ``file`` is a chart, and to ``pull`` it is to synchronise it from the EHR. A *problem* is an entry of the EHR that was
 not ingested. An ``UNCLEAR`` one waits until the operator says whether it is a new record, or a version of which one.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 from collections import Counter

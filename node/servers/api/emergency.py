@@ -2,6 +2,8 @@
 
 A ``case`` is an emergency. The ledger may refuse one until a clinician of a second hospital agrees. The *number* of
 that refusal is the start of its transaction's id. The physician reads it to the colleague, who looks it up here.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 import re

@@ -3,6 +3,8 @@
 To *capture* is to hand in events, which the node turns into transactions. A document is captured in the background, as
 a *job* that its sender polls. The errors have the types and statuses that the standard prescribes, so routes return
 them instead of raising ``ProblemError``.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 from typing import Annotated, TypeVar

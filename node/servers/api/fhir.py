@@ -18,6 +18,8 @@ node may be behind.
 
 Example: a permit is committed at 10:00 and served at 10:03. A search at 10:01 does not show it. A later search with
 ``date=ge…10:01`` starts at 9:51 if permits last ten minutes, and finds it as recorded at 10:03.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 import re

@@ -1,4 +1,7 @@
-"""The routes with which a patient's pages store and fetch the encrypted names that she gives to other people."""
+"""The routes with which a patient's pages store and fetch the encrypted names that she gives to other people.
+
+``routes`` explains the arguments of ``@route``.
+"""
 
 from typing import Annotated
 

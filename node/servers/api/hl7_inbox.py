@@ -1,4 +1,7 @@
-"""The operator's routes for the HL7 v2 inbox and the feed's log. None returns a message's content."""
+"""The operator's routes for the HL7 v2 inbox and the feed's log. None returns a message's content.
+
+``routes`` explains the arguments of ``@route``.
+"""
 
 import logging
 from heapq import nsmallest

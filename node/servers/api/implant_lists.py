@@ -6,6 +6,8 @@ An *entry* (``GivenItem``) says who got a device, so that a recall finds her. On
 Staff need no consent for these lists, but the patient's exclusions hide the entries that they have not recorded or
 corrected themselves. ``implant_pages`` uses the same functions, so that neither set of routes reveals what the other
 hides.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 from fastapi import Request

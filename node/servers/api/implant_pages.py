@@ -3,6 +3,8 @@
 An ``answer`` is the code of a verdict (docs/spec/gs1.md). ``not-covered`` means that the ledger cannot verify the
 device, and ``cannot-say`` that this node may have missed a recall. ``implant_lists`` explains entries, and who sees
 them.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 from dataclasses import replace

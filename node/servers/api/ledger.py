@@ -18,6 +18,8 @@ needs no queue and misses nothing. A verification runs in a thread, and ends whe
 
 Example: a client submits a revocation, and asks for its receipt with ``wait=60``. It gets the receipt at the commit,
 409 if the transaction expires and is dropped, or else 504 ``tx.not_committed``. After a 504 it may still be committed.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 import re

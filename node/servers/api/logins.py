@@ -1,4 +1,7 @@
-"""The route by which the operator retrieves the proof of a login."""
+"""The route by which the operator retrieves the proof of a login.
+
+``routes`` explains the arguments of ``@route``.
+"""
 
 from typing import Annotated
 

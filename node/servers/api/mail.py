@@ -1,4 +1,7 @@
-"""The routes about e-mail: a person chooses, confirms and removes an address for messages."""
+"""The routes about e-mail: a person chooses, confirms and removes an address for messages.
+
+``routes`` explains the arguments of ``@route``.
+"""
 
 from collections.abc import Awaitable
 from typing import Annotated

@@ -1,4 +1,7 @@
-"""The routes about members, about proposals with their votes, and about evidence against members."""
+"""The routes about members, about proposals with their votes, and about evidence against members.
+
+``routes`` explains the arguments of ``@route``.
+"""
 
 from typing import Annotated
 

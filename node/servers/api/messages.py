@@ -3,7 +3,8 @@
 A *request* is a patient's complaint, or her wish for a correction or an erasure. A *notice* comes from a hospital
 unasked, such as for a recall. Each hospital stores its own messages, off the ledger, so that their texts can be erased.
 A patient uses one node, which reaches the other hospitals for her. It relays the details encrypted (``sealed``), and
-shows them her signed *pass*. docs/spec/messages.md has the formats.
+shows them her *pass*: she has signed that this member may ask for her messages until a time. docs/spec/messages.md has
+the formats. One more route tells a clinician the recalls and implants of a patient.
 
 * A hospital *announces* to a reader's own hospital that it has messages for them. So that node asks only the hospitals
   that have announced some. Any other node has to ask all members. Those that do not respond are listed in
@@ -17,6 +18,8 @@ shows them her signed *pass*. docs/spec/messages.md has the formats.
 
 Example: a patient of north asks south, on north's pages, to correct a result. South's officer declines it. The ledger
 gets a refusal that only points to her messages, south announces the answer to north, and north fetches it for her.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 from collections import defaultdict
@@ -166,9 +169,9 @@ class PatientMessageRoutes:
         if code := await self._messages.exchange.send(member, signed):
             raise _problem(code, _STATUSES[code]) if code in _STATUSES else _problem(UNAVAILABLE, 502)
         # The hospital announces it too, but the caller's next page must already have it.
-        await self._messages.announcements.record_announcement(
-            member, MessageAnnouncement(author, signed.patient, 0, signed.height)
-        )
+        # Her own request is no news to her, so it has no ``news_ms``.
+        announcement = MessageAnnouncement(reader=author, patient=signed.patient, news_ms=0, height=signed.height)
+        await self._messages.announcements.record_announcement(member, announcement)
         return SentRequest(id=body.id, hospital=member)
 
     @route(
@@ -183,8 +186,14 @@ class PatientMessageRoutes:
         reader = _caller(request)
         services = self._services
         patient = parse_did_param(asked.patient, "patient") if asked.patient else reader
-        seen = map(bytes.fromhex, asked.seen)
-        query = MessageQuery(reader, asked.until_s, asked.signature, (), tuple(seen), services.ledger.head.height)
+        query = MessageQuery(
+            reader=reader,
+            until_s=asked.until_s,
+            signature=asked.signature,
+            patients=(),  # ``fetch`` fills them in for each member.
+            seen=tuple(map(bytes.fromhex, asked.seen)),
+            height=services.ledger.head.height,
+        )
         if not self._messages.exchange.has_pass(services.custodian.member, query):
             raise _problem("message.invalid", 400)
         senders = await self._senders(reader, patient)
@@ -203,6 +212,7 @@ class PatientMessageRoutes:
             messages=sorted(found, key=lambda each: (each.ended or each.time, each.id), reverse=True),
             unanswered=sorted(unanswered),
             more=sum(more),
+            # A delegate from whom some of the patient's records are hidden gets no notices about her.
             withheld=authorization.caller_may_read_for_patient(request, patient)
             and bool(await caller_as_restricted_delegate(request, services, patient)),
         )
@@ -227,6 +237,7 @@ class PatientMessageRoutes:
         entry = PEOPLE.get(state, reader)
         senders = defaultdict[str, dict[bytes, None]](dict)
         is_home = entry is not None and is_member_or_successor(own, entry.member, state)
+        # An *activated* chart is her own at another hospital, which she has added to her account.
         activated = [] if is_home else await find_activated_charts(self._services, Person(chart=reader))
         for member in (own,) if is_home else active_members_or_successors(MEMBER_NAMES.get(state), state):
             senders[member] = dict.fromkeys((patient, reader, *activated))
@@ -297,8 +308,10 @@ async def _add_ledgers_corrections(services: NodeServices, request: Request) -> 
     promised = list[tuple[bytes, StoredMessage]]()
     store = services.messaging.store
     state = services.ledger.state
+    if MEMBERS.get(state, services.custodian.member) is None:
+        return []  # This hospital is not admitted yet.
     before = None
-    while MEMBERS.get(state, services.custodian.member):
+    while True:
         page = await CorrectionRoutes(services).corrections(request, is_open=True, before=before)
         for each in page.corrections:
             patient = parse_did(each.patient)
@@ -426,6 +439,8 @@ class OfficerMessageRoutes:
         if found is None:
             raise _problem("message.not_found", 404)
         new = answered(found)
+        # The log comes first, so that no answer lacks its trace. The store comes last: if the transaction fails,
+        # the request stays open, and the officer can answer again.
         await in_thread(self._note, "answer", officer, [patient])
         if (found.kind, body.outcome) == ("correction", "declined") and found.is_open and found.record:
             await self._refuse_on_ledger(patient, new)
@@ -453,6 +468,7 @@ class OfficerMessageRoutes:
         text = answered.details.answer.replace("\0", "") if answered.id == entry.transaction[:16] else _SEE_MESSAGES
         member = MEMBERS.get(state, about.custodian)
         assert member is not None, "a custodian is a member, or was one"
+        # An unclaimed patient has no key of her own yet, so nothing is encrypted to her.
         people = (
             PEOPLE.get(state, did) for did in (patient, entry.delegate) if did and not is_unclaimed_patient(state, did)
         )
@@ -482,10 +498,14 @@ class OfficerMessageRoutes:
             raise ProblemError(404, "patient.unknown", "this hospital knows no such patient", field="patient")
         now_ms = self._services.wall_ms()
         words = body.words.strip()
-        message, *more = (
-            build_notice("unjustified", PrivateMessageDetails(words=words, time=time), now_ms, time, words)
-            for time in dict.fromkeys(map(sanitise_text, (body.look_time, *body.more_times)))
-        )
+
+        def notice_of_access(time: str) -> StoredMessage:
+            details = PrivateMessageDetails(words=words, time=time)
+            subject = (time, words)  # The notice's id is derived from this.
+            return build_notice("unjustified", details, now_ms, *subject)
+
+        access_times = dict.fromkeys(map(sanitise_text, (body.look_time, *body.more_times)))
+        message, *more = map(notice_of_access, access_times)
         await in_thread(self._note, "notice", officer, [patient])
         await self._store.add(patient, message, *more)
         shown = [await self._store.shown_to(each, patient) for each in self._store.readers(patient)]

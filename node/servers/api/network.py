@@ -1,4 +1,7 @@
-"""The routes with which an operator watches the network: the newest blocks, the last hour, and the machine."""
+"""The routes with which an operator watches the network: the newest blocks, the last hour, and the machine.
+
+``routes`` explains the arguments of ``@route``.
+"""
 
 from typing import Annotated
 

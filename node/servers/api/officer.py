@@ -20,6 +20,8 @@ A review is signed for a list that the officer has seen:
 
 Example: Monday's review covers the log up to checkpoint 100. On Tuesday the EHR delivers an access of last month, which
 enters checkpoint 125. The next pending list begins after 100, so it checks that access too.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 import copy

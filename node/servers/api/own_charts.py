@@ -3,6 +3,8 @@
 Her *account* is the chart for which she has a key. Other hospitals may have *unclaimed* charts of her, which have none.
 She *activates* one with a code that its hospital posts to her, and can then act for it. Her consents do not cover it by
 themselves, so the response says which ones her client must copy to it, and which copies it must revoke.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 from contextlib import suppress

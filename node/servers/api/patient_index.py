@@ -22,6 +22,8 @@ privacy officer have none, so ``context is None`` means that they get the hospit
 
 Example: MRN 4711 is known as Anna Berg, born 1951-02-09. A file that names Maria Berg under 4711 gets 409
 ``patient.unconfirmed``. Once somebody has checked that it is the same person, it is sent with ``same_person``.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 import logging

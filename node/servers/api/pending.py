@@ -9,6 +9,8 @@ until the ledger decides, also after its transaction has expired, because the no
 
 Example: two of four validators are down, and ``record add`` times out. The error says that the record is stored, names
 the missing validators, and advises not to add it again. ``ledger tx`` says the same until the quorum returns.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 from typing import Annotated

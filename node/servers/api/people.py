@@ -18,6 +18,8 @@ attests a guardian. ``KeyRecoveryRoutes`` and ``KeyBackupRoutes`` help patients 
 
 Example: a patient types a physician's code into a new consent. Her page asks with ``choosing=true``, and shows the name
 before she signs. For the 21st stranger of that day, it gets ``name_withheld`` instead.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 from collections.abc import Iterator

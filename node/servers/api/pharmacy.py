@@ -21,6 +21,8 @@ The rules:
 
 Example: two packs of one lot have no serial numbers, so their scans are equal. Each ``give`` takes another unit, and
 returns another ``handover``. To undo the second, the page sends the GTIN, the lot and the second ``handover``.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 import logging

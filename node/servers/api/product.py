@@ -16,6 +16,8 @@ view, changed only where ``genuine`` would mislead. ``data`` is the result in GS
 Example: a pack is in use, but in another member's stock. A patient who checks it gets the ``answer`` ``number-genuine``
 and the ``verdict`` ``genuine``. This member's pharmacist gets ``not-here`` for both, because the pack in their hand may
 be a copy.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 from functools import partial, reduce

@@ -23,6 +23,8 @@ gets ten records, no gap and no ``next``.
 
 ``GET /v1/charts`` has the overviews of all charts of a person (``person_overview``).
 Related routes are in ``record_ingest``, ``record_corrections``, ``record_erasure`` and ``record_review``.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 from collections.abc import Callable, Iterator, Sequence

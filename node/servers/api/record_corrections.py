@@ -1,4 +1,7 @@
-"""The routes that show patients' requests to correct records, and the hospitals' answers."""
+"""The routes that show patients' requests to correct records, and the hospitals' answers.
+
+``routes`` explains the arguments of ``@route``.
+"""
 
 from typing import Annotated
 

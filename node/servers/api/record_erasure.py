@@ -3,6 +3,8 @@
 A record's *holders* are its custodian and the members with a copy. Each answers an erasure on the ledger. After it, the
 custodian still keeps digests of the content, so that the next import does not bring the record back. Only the patient
 can have it *forget* these.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 import logging

@@ -21,6 +21,8 @@ give.
 Example: a laboratory sends a result with ``once``, and gets 202 and ``different``. Its retry gets 200 and ``same``. A
 result with the same id and a corrected value gets 202 and ``corrected``. docs/spec/ingest.md has the rules of that
 decision.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 from collections.abc import Iterator, Sequence

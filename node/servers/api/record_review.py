@@ -1,4 +1,7 @@
-"""The routes with which a hospital finds and repairs its misclassified and mixed-up records."""
+"""The routes with which a hospital finds and repairs its misclassified and mixed-up records.
+
+``routes`` explains the arguments of ``@route``.
+"""
 
 from itertools import islice
 from typing import Annotated

@@ -3,7 +3,15 @@
     @route("GET /v1/cases/{case}", reveals=DisclosureLevel.TRAIL, people=allow_emergency_parties, offices=[OFFICER])
     async def case(self, case: TypedId) -> Emergency:
 
-The return annotation is the response in ``/openapi.json``.
+* ``reveals=`` is the most that the *response* tells, whatever the request changes. ``traces`` decides by it whether the
+  patients in the response get an entry in their access history.
+* ``people=`` opens the route to patients and practitioners, as far as that rule of ``authorization`` allows.
+* ``offices=`` opens it to this hospital's staff in these roles: the registration ``DESK``, or the privacy ``OFFICER``.
+* ``view=`` limits staff and service clients, but not ``people``. By default, all that the parameters name must concern
+  this hospital. ``OWN_DATA`` drops that check, because the route answers from the hospital's own data.
+
+The operator needs none of these. ``Route`` has the other arguments. The return annotation is the response in
+``/openapi.json``.
 The gateway imports this file, so it must not load a node's components.
 """
 

@@ -3,6 +3,8 @@
 A new key or a new account at the OpenID provider gives a practitioner a new DID, which a patient's exclusion of the old
 one would miss. A *link* on the ledger says that both are one person. A *mapping* is stored only here: it says which
 account somebody will have after a change of the provider, so that their first login is linked.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 import sys

@@ -16,6 +16,8 @@ names, which are not on the ledger. ``access_log`` joins trails with the hospita
 
 Example: with ``limit=2``, block 7 has one entry and block 9 has three. The page has all four. If more follow, ``next``
 is 9, and the client sends it as ``after``.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 from collections.abc import Callable, Iterable, Iterator

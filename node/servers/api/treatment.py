@@ -3,6 +3,8 @@
 A *treatment* is a hospital's statement on the ledger that it treats a patient for a period. If the members have voted
 for that rule (``is_ground``), it lets the hospital's clinicians read without a consent. The patient's ``exceptions``
 are her denials that still apply then.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 from codecs import BOM_UTF8

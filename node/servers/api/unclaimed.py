@@ -4,6 +4,8 @@ A hospital registers such a patient itself, and her chart (``file``) is *unclaim
 key of her own. The desk first logs an *identity check*, because ``POST /v1/sponsor`` signs no claim without one. An
 *objection* is her opt-out of an unclaimed chart. It is stored by MRN, because she may have no chart.
 ``node.hospital.people.unclaimed`` does the work.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 from typing import Annotated

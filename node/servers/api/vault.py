@@ -1,4 +1,7 @@
-"""The routes for records that the node has accepted, and that the ledger has refused much later."""
+"""The routes for records that the node has accepted, and that the ledger has refused much later.
+
+``routes`` explains the arguments of ``@route``.
+"""
 
 from caretrace.answers.record import RefusedRegistration, RefusedRegistrations
 from caretrace.keys.did import encode_did

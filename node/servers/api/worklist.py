@@ -2,6 +2,8 @@
 
 A *task* is a question of identity that only a person can decide, such as whether two charts are one patient's. Charts
 are a ``match`` if they count as one person's, and ``possible`` while the desk has yet to decide.
+
+``routes`` explains the arguments of ``@route``.
 """
 
 import logging
