@@ -257,7 +257,7 @@ class PolicyRequest(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     def at_holder(self, facts: RecordFacts | None) -> list["PolicyRequest"]:
         """Return the further requests that a record's holder decides. The patient's consents must permit all of them.
 
-        The first has everything that is ``facts`` of the record. The second also counts the purposes above this one,
+        The first has all the ``facts`` of the record. The second also counts the purposes above this one,
         the record's wholes and parts, its suspected labels, and the marks of its label keys. It is decided in addition,
         so it widens only denials.
         """
@@ -373,7 +373,7 @@ def decide_as_holder(
 ) -> PolicyDecision:
     """Decide as a record's holder does, after the ledger has decided. The result is never less strict.
 
-    All consents count, not only the one that the ledger chose: it may be too narrow for what is ``facts``. Other
+    All consents count, not only the one that the ledger chose: it may be too narrow for the ``facts``. Other
     consents with limits are left out, because the ledger counts no use of them.
     """
     counted = [

@@ -369,7 +369,7 @@ def is_copy_permitted(
 ) -> bool:
     """Tell whether a patient permits a member to have a copy.
 
-    The holder that gives the copy decides with everything that is ``facts``.
+    The holder that gives the copy decides with all the record's ``facts``.
     """
     version = version_in_force(state)
     wish = replace(

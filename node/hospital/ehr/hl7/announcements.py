@@ -1,4 +1,13 @@
-"""Says which resources an HL7 v2 message may announce, so that the node asks the FHIR server for no others."""
+"""Says which resources an HL7 v2 message may announce, so that the node asks the FHIR server for no others.
+
+A message only marks FHIR types in the chart's sync state (``node.hospital.ehr.progress``). A marked type is *due*: the
+next sync of the chart searches it. There are two marks:
+
+* *Changed*: the type needs a full search, because only that shows what the EHR has deleted or moved away.
+* *Added*: a search for the new resources may be enough. ``node.hospital.ehr.fhir.increments`` decides that.
+
+Example: an ORU with a new result marks its three types as added. If it deletes a result, it marks them as changed.
+"""
 
 from collections.abc import Sequence
 from datetime import UTC, datetime, time
@@ -9,7 +18,8 @@ from node.hospital.ehr.progress import ChartSyncState
 
 RECHECK_MS = 60_000
 """The laboratory's message often reaches the node before the EHR has filed it."""
-# Documents and results. Their types are searched at once, and again after ``RECHECK_MS``.
+# Documents and results. Their types are searched at once, and again after ``RECHECK_MS``. Unlike other messages, they
+# may also be about any earlier day.
 _RECHECKED = ("MDM", "ORU", "OUL")
 # HL7's result statuses: deleted, wrong patient, and cancelled or not obtainable.
 _DELETING_STATUSES = {"D", "W", "X"}
@@ -47,11 +57,15 @@ def mark_announced(
     kinds = announced_types(notice.kind, notice.event, searched)
     may_move_entries = len(notice.subjects) > 1 or any(each.merged for each in notice.subjects)
     if notice.is_correction or may_move_entries or result_statuses(message) & _DELETING_STATUSES:
+        # The *parts* are the Binaries and Medications that resources refer to. A corrected text may change only its
+        # Binary, so they are read again.
         state.mark_changed(kinds, with_parts=notice.is_correction)
     elif day := earliest_observation_day(message):
+        # The time is the earliest clinical time of the additions. Midnight in UTC is close enough for any time zone,
+        # because the search begins ``increments.DATE_MARGIN_MS`` earlier.
         state.mark_added(kinds, min(now_ms, int(datetime.combine(day, time(), UTC).timestamp() * 1000)))
     else:
-        # A result without its time may be of any day. Other messages accompany today's care.
+        # A result without its time may be of any day, which 0 stands for. Other messages accompany today's care.
         state.mark_added(kinds, 0 if notice.kind in _RECHECKED else now_ms)
     if notice.kind in _RECHECKED:
         state.recheck_ms |= dict.fromkeys(kinds, now_ms + RECHECK_MS)
