@@ -50,6 +50,7 @@ class Provision(Struct, kw_only=True):
     studies: list[Id]
     # Of "read", "correct" and "share".
     actions: list[str]
+    # HL7's purposes of use: codes of ``caretrace.protocol.codes.PURPOSES``.
     purposes: list[str]
     categories: list[str]
     tags: list[Hex]

@@ -40,6 +40,7 @@ class Member(Struct, kw_only=True):
     treats: bool | None = None
     second_needed_after: Time | None = None
     addresses: list[str]
+    # It signs governance and appoints the other three keys: for consensus, transactions and encryption.
     organisation_key: Hex
     node_key: Hex
     service_key: Hex

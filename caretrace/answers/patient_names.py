@@ -248,6 +248,7 @@ class PatientFile(Struct, kw_only=True):
     """The address of the pages on which patients claim a chart, for the letter. It is null after a death."""
     # This hospital's desk may help to replace her lost key.
     desk_recovery: Omittable[bool] = UNSET
+    # New keys of the patient, in pending recoveries, that this hospital's desk may confirm.
     keys_to_confirm: Omittable[list[Did]] = UNSET
     accounts_to_recover: Omittable[list[Did]] = UNSET
     """The same person's matched charts that have ``keys_to_confirm``."""

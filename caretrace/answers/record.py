@@ -303,6 +303,7 @@ class FiledRecord(Struct, kw_only=True):
     transaction: Omittable[Hex] = UNSET
     status: Omittable[str] = UNSET
     amends: Omittable[Id] = UNSET
+    # The record in another patient's chart from which it has moved, if the ``answer`` is "moved".
     moved_from: Omittable[Id] = UNSET
     candidates: Omittable[list[Id]] = UNSET
     converts: Omittable[bool] = UNSET
@@ -364,6 +365,7 @@ class MisfiledRecord(Struct, kw_only=True):
     record: Id
     patient: Did
     type: str
+    # Of "category", "date" and "sensitivity".
     wrong: list[str]
     # How it is stored. ``right`` is what its content says.
     filed: StoredFiling
