@@ -20,7 +20,7 @@ that matches 17 now matches 23 too. A result arrives. Then the EHR undoes the me
 23 loses its match at South, and the result is withheld.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from itertools import product
 from typing import Any, assert_never
 
@@ -43,7 +43,7 @@ from node.hospital.people import mpi
 from node.hospital.people.deaths import DELIVERIES
 from node.hospital.people.demographics_store import PatientWithDemographics
 from node.hospital.people.identity_rules import LinkGrade, compare_traits
-from node.hospital.people.linked_charts import ChartLink, ChartRelationStore
+from node.hospital.people.linked_charts import ChartLink, ChartRelationStore, StoredChartRelations
 from node.hospital.people.merged_charts import MergedChart, list_merged_charts
 from node.hospital.people.mpi_store import MpiStore, find_chart_by_mrns, mrn_without_hospital_system
 from node.hospital.people.mrn_index import ChangeAttribution
@@ -320,15 +320,26 @@ class MasterPatientIndex:
         matches = (await in_thread(self.person_of, source)).same
         foreign = [each for each in matches if not await in_thread(self.store.mrns_of, each)]
         group = await in_thread(merged_group, self.relations, target)
+        # While MRNs move, the chart that they have left still has its links, and looks like another hospital's.
+        left = await in_thread(self._charts_left_by, group)
         for (chart, known), other in product(group.items(), foreign):
             link = known.link_to(other)
             if chart == other:
                 continue
-            if is_merged and may_inherit_match(link):
+            if is_merged and other not in left and may_inherit_match(link):
                 await self._store_link(chart, ChartLink(chart=other, grade="match", by=BY_MERGE))
             elif not is_merged and link and _rests_on_merge(link) and not has_direct_match(group.values(), other):
                 # Only this grade ends the exclusions, also at a hospital with release 0.8.0.
                 await self._store_link(chart, ChartLink(chart=other, grade="distinct", by=BY_MERGE))
+
+    def _charts_left_by(self, group: Mapping[bytes, StoredChartRelations]) -> set[bytes]:
+        """Return the charts that had an MRN of merged charts, and do not match its present one. This blocks."""
+        return {
+            former
+            for chart, known in group.items()
+            for _, former in self._mrn_index.former_charts(chart)
+            if not has_direct_match([known], former)
+        }
 
     async def may_match_shown_code(self, chart: bytes, shown: bytes) -> bool:
         """Tell whether an unclaimed chart can be matched with the DID that its patient shows.
@@ -387,13 +398,23 @@ class MasterPatientIndex:
     async def _hand_over_link(self, link: ChartLink, target: bytes, *, is_merge: bool) -> None:
         """Give a link of an emptied chart to the one that has its MRNs now."""
         known = await in_thread(self.relations.relations, target)
-        if link.chart == target or link.grade not in ("match", "possible") or has_direct_match([known], link.chart):
+        if link.chart == target or link.grade == "ended" or has_direct_match([known], link.chart):
             return
-        if link.is_suspected_duplicate or (is_merge and link.grade == "match"):
+        if link.grade == "distinct":
+            if await in_thread(self._is_unrelated_patient, link.chart, target):
+                await self._store_link(target, link)
+        elif link.is_suspected_duplicate or (is_merge and link.grade == "match"):
             await self._store_link(target, link)
             await self.request_record_moves(target)
         else:
             await self.link_charts(target, link.chart, link.grade if link.by else "possible", link.by)
+
+    def _is_unrelated_patient(self, other: bytes, chart: bytes) -> bool:
+        """Tell whether ``other`` has an MRN here, and nothing yet says how it relates to a chart. This blocks."""
+        person = self.person_of(chart)
+        related = {*person.same, *person.possible, *person.linked, *person.restricting.possible}
+        is_related = other in related or self.relations.relations(chart).link_to(other) is not None
+        return bool(self.store.mrns_of(other)) and not is_related
 
     async def _open_visit_reason(self, mrns: Sequence[str]) -> Reason | None:
         """Return the kind of the visit that has begun under one of these MRNs, and still needs a treatment."""

@@ -13,8 +13,12 @@ import sys
 from random import Random
 
 import pytest
+import trio
 
 from node.formats.conversion.retractions import OUTDATED_NOTE
+from node.hospital.ehr.hl7.adt import AdtCleanupWorker
+from node.hospital.ehr.identity.patient_index import MasterPatientIndex
+from node.hospital.people.linked_charts import ChartLink
 from tests.simulation.years.stories.laws import Answer, Breach, Gap, Judge, Look, Served
 from tests.simulation.years.stories.model import Asker, Exclusion, Key, World
 from tests.simulation.years.stories.planted import planted
@@ -228,6 +232,48 @@ EXACT_STORIES = {
 @pytest.mark.parametrize("name", EXACT_STORIES)
 def test_the_laws_hold_where_the_order_of_background_work_matters(name: str) -> None:
     assert "The ledger ends with" in replayed(EXACT_STORIES[name])
+
+
+@pytest.mark.slow
+def test_an_undone_merge_stays_undone_when_one_of_its_mrns_moves(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def clean_up(s: Scene) -> None:
+        """The node of {s.at} looks at its old problems, and everybody asks"""
+        s.town.calendar.clock.jump(AdtCleanupWorker.rescan_s)
+        await s.everybody_asks(math.inf)
+
+    monkeypatch.setitem(EVENTS, "clean_up", Event(clean_up, bool, 0))
+    events = "admit admit:anna merge_and_undo correct_wrong_claim work_off_tasks clean_up"
+
+    report = short_story(events, seed=ASKING_AT_THE_END)
+
+    assert (len(report.steps), report.refusals, report.breaches) == (len(events.split()), {}, {}), str(report)
+
+
+@pytest.mark.slow
+def test_a_merge_that_is_read_during_a_move_matches_nobody_with_the_impostors_chart(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    matched = []
+    hand_over = MasterPatientIndex._hand_over_link
+
+    async def after_the_sync(index: MasterPatientIndex, link: ChartLink, target: bytes, *, is_merge: bool) -> None:
+        await trio.sleep(3)
+        await hand_over(index, link, target, is_merge=is_merge)
+
+    async def show_card(s: Scene) -> None:
+        """The desk of {s.at} looks at {s.person}'s matches"""
+        for task in (await s.desk(f"patient worklist --patient {s.number}"))["tasks"]:
+            other = task["second"]
+            matched.append("the impostor" if other["patient"] == s.person.impostor.did else other["member"])
+
+    monkeypatch.setattr(MasterPatientIndex, "_hand_over_link", after_the_sync)
+    monkeypatch.setitem(EVENTS, "show_card", Event(show_card, bool, 0))
+    events = "admit discharge identify_trauma_patient correct_wrong_claim show_card"
+
+    report = short_story(events, seed=ASKING_AT_THE_END)
+
+    assert (len(report.steps), report.refusals, report.breaches) == (len(events.split()), {}, {}), str(report)
+    assert sorted(matched) == ["north", "south"]
 
 
 @pytest.mark.slow
