@@ -36,7 +36,8 @@ class Member(Struct, kw_only=True):
     successor: str | None = None
     succeeded: Time | None = None
     predecessors: list[str] = []
-    # Whether it treats patients. Only then may its practitioners open emergencies.
+    # Whether it treats patients. If false, its practitioners cannot open emergencies. If null, they can, but from
+    # protocol version 3 on only with a second hospital.
     treats: bool | None = None
     second_needed_after: Time | None = None
     addresses: list[str]

@@ -270,7 +270,7 @@ class SignedReview(Struct, kw_only=True):
     number: int | None
     officer: Omittable[ActingOfficer] = UNSET
     note: Omittable[str] = UNSET
-    # How many accesses the reviewed list had. ``gaps`` counts what it could not check.
+    # How many visits the reviewed list had, not single accesses. ``gaps`` counts what it could not check.
     listed: Omittable[int] = UNSET
     gaps: Omittable[dict[str, int]] = UNSET
     time: Time

@@ -241,7 +241,7 @@ class PatientFile(Struct, kw_only=True):
     claimed_height: int | None
     # Another member knows the unclaimed patient too, so a claim needs two members.
     second_member_needed: bool
-    # The patient has objected to a chart without a key.
+    # The patient has objected here to a chart without a key, or has closed this chart or a linked one.
     objected: bool
     checks: list[IdentityCheckNote]
     pages: str | None = None

@@ -26,7 +26,7 @@ class Record(Struct, kw_only=True):
     # The main one of its ``categories``.
     category: str
     categories: list[str] = []
-    # They stand for its sensitivity labels, and are keyed for each patient.
+    # Its sensitivity labels, keyed for each patient. Others are public: marks of label keys, and placeholders.
     tags: list[Hex]
     year: int | None
     # Its first and its last year.
