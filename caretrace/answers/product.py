@@ -235,6 +235,8 @@ class LotHere(Struct, kw_only=True):
     unnamed: Omittable[int] = UNSET
     packs_in_transit: Omittable[int] = UNSET
     """How many of the ``held`` packs this member has shipped, and their receiver has not accepted yet."""
+    quarantined_packs: Omittable[int] = UNSET
+    """How many of the ``held`` packs are in quarantine."""
 
 
 class UnusablePack(Struct, kw_only=True):

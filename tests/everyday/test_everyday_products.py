@@ -145,6 +145,29 @@ def test_the_stock_marks_packs_in_quarantine_until_they_are_cleared(network):
     assert history(network, 2) == ["commissioned"]
 
 
+def test_a_lot_shows_the_packs_here_that_its_manufacturer_has_put_into_quarantine(network):
+    south = partial(product, network, node="south")
+    south(f"receive {ship(network, f'{OF_LOT} --serial 1 --serial 2')}")
+    quarantine = product(network, f"quarantine {OF_LOT} --serial 2")["quarantine"]
+
+    assert "in quarantine  1, see caretrace product cases" in on_screen(network, f"product lot {OF_LOT} --node south")
+    assert south(f"lot {OF_LOT}")["here"]["quarantined_packs"] == 1
+
+    product(network, f"resolve {quarantine} --finding cleared")
+    assert "quarantine" not in on_screen(network, f"product lot {OF_LOT} --node south")
+
+
+def test_a_command_that_opens_several_quarantines_names_each_of_them(network):
+    product(network, f"receive {ship(network, f'{OF_LOT} --serial 1')}", node="south")
+    own_and_sold = f"quarantine {OF_LOT} --serial 1 --serial 2"
+
+    for quarantine in product(network, own_and_sold)["quarantines"]:
+        product(network, f"resolve {quarantine} --finding cleared")
+    assert product(network, f"verify {OF_LOT} --serial 1", node="south")["verdict"] == "genuine"
+
+    assert "this opened 2 quarantines" in network.run(*f"product {own_and_sold} --node north".split()).stderr
+
+
 def test_a_dry_run_that_names_no_packs_is_refused_like_the_command(network):
     assert product(network, f"decommission {OF_LOT} --dry-run", 2) == product(network, f"decommission {OF_LOT}", 2)
     assert product(network, f"decommission {OF_LOT} --quantity 2 --dry-run")["packs"] == 2

@@ -691,8 +691,8 @@ def run_operation(
 ) -> CommandResult:
     """Ask the node to run a supply chain operation, wait until the ledger has decided, and return the result.
 
-    ``holding`` is the output field for the container or shipment. The output also has the quarantine that was opened,
-    if any, and the fields in ``told``.
+    ``holding`` is the output field for the container or shipment. The output also has the quarantines that were
+    opened, and the fields in ``told``.
 
     Raises:
         CareTraceError: the node or the ledger refused it, or it was not committed in time.
@@ -716,15 +716,20 @@ def run_operation(
     if session.waits:
         for call in others:
             await_commit(session, call.transaction, started)
+    opened = [call.quarantine for call in calls if call.quarantine]
     made = {
         holding: last.holding,
         "quarantine": last.quarantine,
+        "quarantines": opened if len(opened) > 1 else None,
         "others": [call.transaction for call in others],
         **told,
     }
     done = await_commit_result(
         session, last.transaction, started, lambda _: {name: value for name, value in made.items() if value}
     )
+    if "quarantines" in done.fields:
+        note = f"this opened {len(opened):,} quarantines, and each needs its own decision: caretrace product cases"
+        done = replace(done, note=note)
     return (
         with_summary_sentence(done, lambda: _operation_sentence(session, name, given))
         if name in _OPERATION_SENTENCES

@@ -234,6 +234,7 @@ def _lot_here(session: Session, here: answers.LotHere, *, is_counted: bool) -> s
         "shipped of these": here.packs_in_transit and f"{here.packs_in_transit:,}, not accepted yet",
         "recalled of these": here.recalled_packs,
         "their serials": here.recalled,
+        "in quarantine": here.quarantined_packs and f"{here.quarantined_packs:,}, see caretrace product cases",
         "given to": [labels[did] for did in here.patients],
         "possibly recalled in": [labels[did] for did in here.possibly],
         "issued to": here.wards,

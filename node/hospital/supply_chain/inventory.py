@@ -236,6 +236,7 @@ class InventoryQueries:
         here = self.locate(held, self.concerned(held, stored, recall), recall)
         shipped = (without(runs, self._reports.held(series, leaving=False)) for series, runs in held.items())
         here.packs_in_transit = sum(map(unit_count, shipped)) or msgspec.UNSET
+        here.quarantined_packs = sum(self._stock.count_quarantined(*each) for each in held.items()) or msgspec.UNSET
         return here
 
     def held_of(self, all_series: Iterable[bytes], *, leaving: bool = True) -> dict[bytes, Runs]:
