@@ -99,7 +99,8 @@ class PackVerdict(Gs1Responder, kw_only=True):
 
     gtin: str
     serial: str
-    # Why not: "unknown", "wrong-lot", "expired", "recalled", "quarantined", "dispensed" or "duplicate-scan".
+    # Why not: "unknown", "wrong-lot", "wrong-expiry", "expired", "recalled", "quarantined", "dispensed" or
+    # "duplicate-scan".
     verdict: str
     reason: str | None
     lot: str | None
@@ -243,7 +244,7 @@ class UnusablePack(Struct, kw_only=True):
     """A pack that was ``given`` out when it was already unusable."""
 
     serial: str | None
-    # "recalled", "expired" or "quarantined".
+    # "recalled", "expired" or "quarantined": its state when it was ``reported``, which may have begun after ``given``.
     reason: str
     given: Time
     reported: Time
