@@ -33,6 +33,9 @@ from node.ledger.contracts.signers import is_unclaimed_patient
 from node.ledger.views.access import PractitionerChartRights
 from node.ledger.views.rendering import format_time_ms
 
+_PagesByChart = dict[bytes, list[Candidates]]
+"""Each chart has one page for each search."""
+
 
 async def list_records_of_matched_charts(
     services: NodeServices, user: LoggedInPerson, requests: Sequence[CandidateRequest]
@@ -57,9 +60,9 @@ async def list_records_of_matched_charts(
     # The caller may list no chart. Listing the named one anyway gives the usual refusal, and logs the attempt.
     if not person.listings:
         pages = await list_search_candidates(services, user, requests)
-        for request, page in zip(requests, pages, strict=True):
-            await _refuse_blocked_reader(services, user, request, {named: page})
+        await _refuse_blocked_reader(services, user, requests, {named: pages})
         return pages
+    await _refuse_blocked_reader(services, user, requests, person.listings)
 
     async def join_charts(place: int) -> Candidates:
         found = {chart: pages[place] for chart, pages in person.listings.items()}
@@ -76,7 +79,6 @@ async def _join_charts(
     found: dict[bytes, Candidates],
 ) -> Candidates:
     """Return one search's page of all charts, with the gaps of the whole person."""
-    await _refuse_blocked_reader(services, user, request, found)
     found = await _at_one_height(services, user, request, found)
     gaps = [gap for chart, page in found.items() for gap in person.without_followed(chart, page.gaps)]
     state = services.ledger.state
@@ -118,13 +120,14 @@ async def _find_reload_gaps(
 
 
 async def _refuse_blocked_reader(
-    services: NodeServices, user: LoggedInPerson, request: CandidateRequest, pages: dict[bytes, Candidates]
+    services: NodeServices, user: LoggedInPerson, requests: Sequence[CandidateRequest], pages: _PagesByChart
 ) -> None:
     """Refuse a reader whom the patient's blocks leave no ground in any chart, whether or not she has records.
 
     An empty result would read as "no allergies". A search by id reports the refusal of each record instead.
     """
-    if request.records or any(page.sorted or page.unsorted for page in pages.values()):
+    searches = zip(requests, *pages.values(), strict=True)
+    if all(request.records or any(page.sorted or page.unsorted for page in its) for request, *its in searches):
         return
     policies = services.release_policies.for_request()
 

@@ -145,11 +145,13 @@ async def find_candidate_records(fhir_request: FhirRequest, request: CandidateRe
     try:
         with _refused_as(fhir_request, "http.not_yours"):
             found = await fhir_request.joint.list_candidates(request, list_jointly)
-            return found or await fhir_request.post(CANDIDATES, Candidates, request)
+            found = found or await fhir_request.post(CANDIDATES, Candidates, request)
     except ProblemError as problem:
         if problem.code == "record.in_doubt":
             raise no_consent_error(fhir_request, problem.code, problem.detail) from None
         raise
+    fhir_request.listed_kinds.update((each.record, each.kind) for each in found.sorted if each.kind)
+    return found
 
 
 @contextmanager
@@ -464,9 +466,14 @@ def _unsearched(content: RecordContent) -> frozenset[str]:
 async def _kinds_referred_to(
     request: FhirRequest, patient: LocalPatient, resources: Sequence[Resource]
 ) -> dict[str, str]:
-    """Return the FHIR types of the records that resources refer to, as far as the caller may read these."""
-    records = tuple(dict.fromkeys(untyped_record_references(list(resources))))
-    kinds = dict[str, str]()
+    """Return the FHIR types of the records that resources refer to, as far as the caller may read these.
+
+    It lists no record again that this request has listed with the expected type, such as the results of a report.
+    """
+    expected = (pair for resource in resources for pair in _expected_kinds(resource).items())
+    kinds = {record: kind for record, kind in expected if request.listed_kinds.get(record) == kind}
+    referred = dict.fromkeys(untyped_record_references(list(resources)))
+    records = tuple(record for record in referred if record not in kinds)
     for first in range(0, len(records), CANDIDATES_MAX):
         some = records[first : first + CANDIDATES_MAX]
         found = await find_candidate_records(
@@ -486,6 +493,15 @@ _ONLY_TARGETS = {
 """R4 allows no other type in these elements, even if the caller cannot read the record."""
 
 
+def _expected_kinds(resource: Resource) -> dict[str, str]:
+    """Return the types of the records that a resource refers to in ``_ONLY_TARGETS``."""
+    kinds = dict[str, str]()
+    for element, kind in _ONLY_TARGETS.items():
+        for record in untyped_record_references(resource.get(element)):
+            kinds.setdefault(record, kind)
+    return kinds
+
+
 def _shown(
     request: FhirRequest, stored: Resource, record: ReadRecord, patient: LocalPatient, kinds: Mapping[str, str]
 ) -> Resource:
@@ -498,9 +514,8 @@ def _shown(
     called = {
         str(each["reference"]): patient.reference for each in objects_in_element(stored, subject) if "reference" in each
     }
-    for element, kind in _ONLY_TARGETS.items():
-        if records := [*untyped_record_references(stored.get(element))]:
-            kinds = {**dict.fromkeys(records, kind), **kinds}
+    if expected := _expected_kinds(stored):
+        kinds = {**expected, **kinds}
     references = ReferenceRewriter(
         "" if record.custodian == request.configuration.member else record.custodian, kinds, called
     )

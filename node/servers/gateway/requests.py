@@ -603,6 +603,7 @@ class FhirRequest:
 
     ``base`` is the server's address as the caller uses it. The names of ``headers`` are in lower case.
     ``version`` is the one in the path, counted from 1. If ``is_head``, the caller gets no body.
+    ``listed_kinds`` has the FHIR types that listings have told so far, by record. A summary's searches share it.
     """
 
     node: TokenSocketClient
@@ -620,6 +621,7 @@ class FhirRequest:
     interaction: str = ""
     spool: LargeRecordSpool = field(default_factory=LargeRecordSpool)
     joint: JointSearch = field(default_factory=JointSearch)
+    listed_kinds: dict[str, str] = field(default_factory=dict)
     is_head: bool = False
 
     def derive_uuid(self, name: str) -> str:

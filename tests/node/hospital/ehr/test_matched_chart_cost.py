@@ -13,6 +13,7 @@ from caretrace.keys.did import encode_did
 from node.hospital.member.batching import run_concurrently
 from node.hospital.member.shared_lookups import SharedLookups
 from node.hospital.people.linked_charts import ChartRelationStore
+from node.hospital.records.release.policy_factory import ReleasePolicyFactory
 from node.servers.api.responses import ProblemError
 from node.servers.gateway import joint_searches
 from node.servers.gateway.token_socket import ConnectionPool
@@ -55,7 +56,7 @@ def among(counts, expected):
 
 async def matched_chart(north, south):
     """Both hospitals have an allergy of Ada, and North has a record of each of ``FACTS``."""
-    north.start(source=EhrSettings(fhir=north.ehr.base, fresh_seconds=3600, searches=CHART_TYPES))
+    north.start(source=EhrSettings(fhir=north.ehr.base, fresh_seconds=3600, searches=CHART_TYPES, mllp_store=("ORU",)))
     for kind, text in FACTS.items():
         north.put_fact("101", text, kind)
     await transfer(north, south)
@@ -145,6 +146,37 @@ async def test_an_operation_takes_one_listing_and_one_disclosure_of_each_hospita
     expected = {"POST /readings": 1, "custody.disclose": 1, **ASKED_OF_EACH_CHART}
     assert among(counts, expected) == expected
     assert [call for block in blocks_after(south.region.chain, height) for call in block] == ["access.disclose"] * 2
+
+
+@pytest.mark.slow
+@in_region
+async def test_a_summary_lists_no_result_of_a_report_twice_and_asks_once_whether_its_reader_is_blocked(north, south):
+    gateway = await gateway_after_a_first_search(north, south)
+    segments = (
+        "MSH|^~\\&|LAB|north|CT|north|20261201120000||ORU^R01|panel|P|2.5",
+        north.pid("101"),
+        f"OBR|1||L1|24323-8^Metabolic panel^LN|||202603011200{'|' * 17}CH|F",
+        "OBX|1|NM|2951-2^Sodium^LN||140|mmol/L|||||F",
+    )
+    assert b"MSA|AA" in await north.node.ehr.admissions.handle_message("\r".join(segments).encode())
+    await north.node.conversions.step()
+    await south.region.settle()
+    load = ReleasePolicyFactory._read_restrictions
+
+    with (
+        counting_requests() as counts,
+        patch.object(ReleasePolicyFactory, "_read_restrictions", autospec=True, side_effect=load) as loads,
+    ):
+        bundle = await gateway.ask("ito", "GET", "/Patient/$summary", params={"identifier": f"{south.system}|901"})
+
+    resources = [each["resource"] for each in bundle["entry"]]
+    (report,) = (each for each in resources if each["resourceType"] == "DiagnosticReport")
+    (sodium,) = (each for each in resources if "valueQuantity" in each)
+    assert [each["reference"] for each in report["result"]] == [f"Observation/{sodium['id']}"]
+    # One listing is for the types, and one for the senders' own texts.
+    expected = {"POST /joint-candidates": 2, "POST /candidates": 0, "POST /readings": 1, "custody.search": 19}
+    assert among(counts, expected) == expected
+    assert loads.call_count <= 50  # With a check for each empty search, there are over 60.
 
 
 @pytest.mark.slow
