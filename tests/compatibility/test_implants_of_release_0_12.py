@@ -15,6 +15,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 OWN = f"--gtin {GTIN} --lot {LOT}"
 OUTSIDE = "--gtin 04012345123456 --lot K7"
+NEWER_FIELDS = {"quarantined_packs"}
 
 
 def product(network, words):
@@ -22,8 +23,9 @@ def product(network, words):
 
 
 def recall_lists(network):
+    here = product(network, f"lot {OWN}")["here"]
     return {
-        "here": product(network, f"lot {OWN}")["here"],
+        "here": {name: value for name, value in here.items() if name not in NEWER_FIELDS},
         "implants": sorted(map(json.dumps, product(network, "implants")["implants"])),
     }
 
@@ -61,6 +63,7 @@ def test_stored_implants_keep_their_patients_and_states_and_can_be_corrected(tmp
         new.start("north")
 
         assert recall_lists(new) == before
+        assert product(new, f"lot {OWN}")["here"]["quarantined_packs"] == 1, "the returned one"
         assert statuses(new, "ada") == {"1": "implanted", "4": "returned"}
         assert statuses(new, "bo") == {"2": "implanted", None: "implanted", "9": "implanted"}
         for change in ("--removed", "--undo", "--move-to bo", "--undo", "--patient-unknown", "--undo"):
