@@ -77,7 +77,7 @@ class Studies:
     def approved(self, more: str = "") -> str:
         """Register and approve a study of laboratory results, and enrol the patients with public rules."""
         study = self.just_approved(more)
-        self.enrol()
+        self.enrol_participants()
         return study
 
     def just_approved(self, more: str = "") -> str:
@@ -87,7 +87,7 @@ class Studies:
         )
         return study
 
-    def enrol(self) -> None:
+    def enrol_participants(self) -> None:
         """Send the transactions that real nodes send by themselves after an approval."""
         while work := ENROLLING.get(self.chain.kept.state).work:
             self.chain.do("study.enrol", EnrolPortion(work[0].study, work[0].page), [service("west")], "west")

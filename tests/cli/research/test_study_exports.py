@@ -346,7 +346,7 @@ def test_withdrawals_during_an_export_that_leave_fewer_than_five_give_no_file(ow
 def test_an_export_right_after_the_approval_waits_until_the_ledger_has_enrolled_everybody(own, monkeypatch):
     own.study = own.just_approved()
     own.out = own.network.folder / own.study
-    monkeypatch.setattr(study_export, "sleep", lambda _: own.enrol())
+    monkeypatch.setattr(study_export, "sleep", lambda _: own.enrol_participants())
 
     assert own.export()["patients"] == len(own.patients)
 
