@@ -103,7 +103,7 @@ def correct_implant(
     listed, _ = call_operation(session, IMPLANT_ENTRIES, ImplantEntriesQuestion(patient=patient))
     # The newer entries of a patient who may not be named are not in her list.
     unnamed = [] if listed.is_named else call_operation(session, IMPLANT_ENTRIES, ImplantEntriesQuestion())[0].entries
-    entry = _find_entry([*listed.entries, *unnamed], device, is_corrected=undo)
+    entry = _find_entry(listed.entries, unnamed, device, is_corrected=undo)
     change = ImplantChange(
         patient=None if entry in unnamed else patient,
         entry=entry.entry,
@@ -112,7 +112,8 @@ def correct_implant(
         removed_on=(day or datetime.now().astimezone()).date() if removed else None,
     )
     labels = fetch_patient_labels(session, filter(None, (patient, change.to)))
-    question, done = _sentences(change, _describe(entry), labels[patient], labels.get(change.to or ""))
+    described = _describe(entry) + (" (recorded without a name)" if entry in unnamed else "")
+    question, done = _sentences(change, described, labels[patient], labels.get(change.to or ""))
     if should_confirm(yes=yes) and not confirm(question):
         raise CareTraceError("implant.not_confirmed", "not confirmed; nothing was changed")
     changed, fields = call_operation(session, CORRECT_IMPLANT, change)
@@ -123,11 +124,17 @@ def correct_implant(
     return CommandResult(fields, done, note).with_sentence(done, f"entry {entry.entry[:_ID_CHARS]}", body="")
 
 
-def _find_entry(entries: list[ImplantEntry], device: str, *, is_corrected: bool) -> ImplantEntry:
-    """Return the newest entry that fits. Entries of one product and lot without serial numbers are alike."""
+def _find_entry(
+    own: list[ImplantEntry], unnamed: list[ImplantEntry], device: str, *, is_corrected: bool
+) -> ImplantEntry:
+    """Return the newest entry that fits.
+
+    Without serial numbers, a patient's ``own`` entries of one product and lot are alike, and so are the ``unnamed``
+    ones. But an unnamed one may be another patient's, so only the user can choose between the two kinds.
+    """
     fitting = [
         each
-        for each in entries
+        for each in (*own, *unnamed)
         if (each.corrected is not None if is_corrected else each.status == "implanted")
         and (device == (each.serial or each.lot) or (len(device) >= _ID_CHARS and each.entry.startswith(device)))
     ]
@@ -137,7 +144,15 @@ def _find_entry(entries: list[ImplantEntry], device: str, *, is_corrected: bool)
         raise CareTraceError("product.not_dispensed", f"this patient's list has no {what} {device}", hint=hint)
     if len({each.gtin for each in fitting}) > 1:
         raise usage_error(f"several products fit {device}: name the entry", hint)
-    return max(fitting, key=lambda each: each.corrected or each.recorded)
+    fitting.sort(key=lambda each: each.corrected or each.recorded, reverse=True)
+    newest = fitting[0]
+    if not newest.serial and len({each in own for each in fitting}) > 1:
+        choices = (
+            f"{each.entry[:_ID_CHARS]} of {each.recorded} {'names this patient' if each in own else 'names nobody'}"
+            for each in fitting
+        )
+        raise usage_error(f"entries with and without this patient fit {device}: name the entry", "; ".join(choices))
+    return newest
 
 
 def _sentences(change: ImplantChange, device: str, patient: str, other: str | None) -> tuple[str, str]:

@@ -210,10 +210,15 @@ class ImplantRecordingRoutes:
         return self._newest_among(label, visible_entries(self._services, patient, caller) if item else [])
 
     def _implant_of_patient(self, label: PackLabel, patient: bytes, caller: bytes) -> GivenItem:
-        items = visible_entries(self._services, patient, caller)
-        if not self._trade.implants.may_name(patient):
-            items += recent_unnamed_entries(self._services, caller)
-        return self._newest_among(label, items)
+        own = visible_entries(self._services, patient, caller)
+        unnamed = [] if self._trade.implants.may_name(patient) else recent_unnamed_entries(self._services, caller)
+        fitting = {each.id for each in self._entries(label)}
+        # An unnamed entry may be another patient's, and her own may be of an earlier operation.
+        if any(each.id in fitting for each in own) and any(each.id in fitting for each in unnamed):
+            detail = f"entries with and without this patient fit {label.describe()}"
+            hint = "choose one on the page Implants, or with caretrace product correct-implant"
+            raise SupplyChainError("request.invalid", detail, "lot", hint)
+        return self._newest_among(label, [*own, *unnamed])
 
     def _newest_among(self, label: PackLabel, visible: list[GivenItem]) -> GivenItem:
         """Return the newest entry about a device. One that is not ``visible`` is refused like a missing one."""

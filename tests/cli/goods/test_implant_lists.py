@@ -8,7 +8,18 @@ from caretrace.protocol.consent import Exclude, Period
 from node.hospital.access_log.store import AccessLogStorageError
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.records.ingest.uploads import RecordMetadata
-from tests.support.fixtures.implant_fixtures import ANA, DORA, PAULA, ROSA, RUTH, TOM, Theatre, did, in_the_theatre
+from tests.support.fixtures.implant_fixtures import (
+    ANA,
+    DORA,
+    PAULA,
+    RITA,
+    ROSA,
+    RUTH,
+    TOM,
+    Theatre,
+    did,
+    in_the_theatre,
+)
 from tests.support.hospitals import content_of
 from tests.support.product_ledger import GTIN
 from tests.support.provisions import provision
@@ -139,6 +150,31 @@ def test_whoever_recorded_an_implant_without_a_name_can_correct_it(tmp_path, dev
         assert counted() == 1
         theatre.command(f"correct-implant {'H02' if 'serial' in device else 'S1'} --patient {did(ROSA)} --not-used")
         assert counted() == 0
+
+    in_the_theatre(tmp_path, work)
+
+
+def test_a_correction_by_lot_does_not_guess_between_her_own_entry_and_one_without_a_name(tmp_path):
+    async def work(theatre: Theatre) -> None:
+        async def record_two_screws(patient: Actor) -> None:
+            theatre.command(f"implant --gtin {GTIN} --lot S1 --patient {did(patient)}")
+            await theatre.post(ANA, "implants", gtin=GTIN, lot="S1", patient=did(patient))
+
+        theatre.command(f"commission --gtin {GTIN} --lot S1 --expiry 900d --quantity 5")
+        await record_two_screws(ROSA)
+        exclude(theatre, **TRACKING)
+        theatre.chain.revoke(RUTH, theatre.chain.grant(RUTH, provision(**TRACKING)))
+        theatre.chain.time_ms += 1000
+        await record_two_screws(RUTH)
+        (hers,) = theatre.command(f"implants --patient {did(ROSA)} --history")["entries"]
+
+        error = theatre.command(f"correct-implant S1 --patient {did(ROSA)} --move-to {did(RITA)}", 2)["error"]
+        undone = await theatre.post(ANA, "implants/undo", gtin=GTIN, lot="S1", patient=did(ROSA))
+
+        assert f"{hers['entry'][:8]} of {hers['recorded']} names this patient" in error["hint"]
+        assert undone["code"] == "request.invalid"
+        moved = theatre.command(f"correct-implant {hers['entry'][:8]} --patient {did(ROSA)} --move-to {did(RITA)}")
+        assert [each["status"] for each in moved["entries"]] == ["wrong-patient"]
 
     in_the_theatre(tmp_path, work)
 
