@@ -8,9 +8,10 @@ them only after the node has stored them. A *client* is a sender, known by the n
   read them. Those that arrive before the node has first sent that key are encrypted when it does.
 * If the spool is full, the gateway stops reading from that client and waits for room. The messages that wait are lost
   only if the gateway stops meanwhile.
-* A *gap* is a period in which messages may have been lost: the gateway was down, had no room, or ended a connection
-  early. Gaps are spooled too, and the node stores them, so that a silent period does not look like one without
-  accesses.
+* A *gap* is a period in which messages may have been lost: the gateway was down or had no room, or a connection broke
+  or was ended early. Gaps are spooled too, and the node stores them, so that a silent period does not look like one
+  without accesses.
+* A connection may break long before the gateway notices. So its gap begins when its last bytes came.
 * A crash cannot record itself. So the gateway stores the time every ten seconds, with the cause ``crash``. An orderly
   stop changes the cause to ``restart``. The next start turns that row into a gap of all clients.
 * At a stop, the gateway half-closes each connection and reads what is still on its way. It resets a connection that the
@@ -369,20 +370,25 @@ class SyslogReceiver:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._store, client, arrived)
             with arriving:
-                cause = await self._receive(sender, client, arriving)
+                heard_ms, cause = await self._receive(sender, client, arriving)
         if cause:
-            await self._note_gap(client, self._wall_ms(), cause)
+            await self._note_gap(client, heard_ms, cause)
 
-    async def _receive(self, sender: _Sender, client: str, to: trio.MemorySendChannel[list[bytes]]) -> GapCause | None:
-        """Read a connection to its end. Return why messages may be lost, if the gateway has ended it early."""
+    async def _receive(
+        self, sender: _Sender, client: str, to: trio.MemorySendChannel[list[bytes]]
+    ) -> tuple[int, GapCause | None]:
+        """Read a connection to its end. Return when its last bytes came, and why later ones may be lost, if so."""
         rest = b""
+        heard_ms = self._wall_ms()
         cause: GapCause | None = None
         try:
             while data := await sender.receive():
+                heard_ms = self._wall_ms()
                 messages, rest = split_syslog_messages(rest + data)
                 await to.send(messages)
         except trio.BrokenResourceError as error:
             log.warning("the ATNA connection of %r has failed: %r", client, error.__cause__ or error)
+            cause = "cut"
         except trio.TooSlowError:
             cause = "cut"
         except ValueError:
@@ -391,7 +397,7 @@ class SyslogReceiver:
         sender.close()
         # The node refuses an incomplete message, and counts it.
         await to.send([rest] if rest else [])
-        return cause
+        return heard_ms, cause
 
     async def _store(self, client: str, arrived: trio.MemoryReceiveChannel[list[bytes]]) -> None:
         async for messages in arrived:

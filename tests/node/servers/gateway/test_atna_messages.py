@@ -1,6 +1,8 @@
 """The hospital's systems send ATNA messages over TLS. The gateway loses none in silence, also when it stops."""
 
+import socket
 import ssl
+import struct
 import threading
 import time
 from collections.abc import AsyncIterator, Iterator
@@ -208,6 +210,22 @@ async def test_a_sender_that_goes_on_or_sends_too_much_at_once_gets_a_gap_of_its
         await port.ended.wait()
 
     assert gaps(spool) == [(["emr.example"], "too-large"), (["emr.example"], "cut")]
+
+
+async def test_a_connection_that_breaks_is_a_gap_from_its_last_bytes(
+    tmp_path: Path, spool: AtnaSpool, emr: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(time, "time_ns", lambda: 1_000_000_000)
+    async with listening(tmp_path, spool, [emr]) as port:
+        plain = (await connected(port, spool, emr)).transport_stream
+        monkeypatch.setattr(time, "time_ns", lambda: 9_000_000_000)
+        plain.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        await plain.aclose()
+        port.stop.set()
+        await port.ended.wait()
+
+    assert stored(spool) == [b"first"]
+    assert [(each.names, each.gap) for _, each in spool.gaps()] == [(["emr.example"], Gap(1000, 9000, "cut"))]
 
 
 @pytest.mark.parametrize("gets_room", [True, False])
