@@ -17,6 +17,7 @@ An export is refused if fewer than ``study_count_min`` patients take part, also 
 """
 
 import fcntl
+import math
 import os
 import shutil
 import time
@@ -36,7 +37,7 @@ from typing import NamedTuple, TypeVar
 import msgspec
 
 from caretrace.answers.gaps import RecordGap
-from caretrace.answers.study import ExportHospitals, SealedExportStep, Study
+from caretrace.answers.study import EnrolmentProgress, ExportHospitals, SealedExportStep, Study
 from caretrace.client.errors import CareTraceError, Exit, hint_for
 from caretrace.client.feedback import Feedback
 from caretrace.client.fetching import retry_on_transient_errors
@@ -61,7 +62,8 @@ from caretrace.clinical.encrypted_extracts import (
     decrypt_signed_study_message,
 )
 from caretrace.keys.private_file import write_private
-from caretrace.operations.study import EXPORT_STEP, EXPORTING_HOSPITALS, STUDY, OneStudy
+from caretrace.operations.operation import NoQuestion
+from caretrace.operations.study import EXPORT_STEP, EXPORTING_HOSPITALS, STUDIES, STUDY, OneStudy
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import EXPORT_PAGE, EXPORT_SINCE, PLAIN_PLAN, CohortPulled, PullCohort
 
@@ -324,21 +326,27 @@ def _fetch(
 def _enrolled_study(session: Session, study: str) -> Study:
     """Return a study once the ledger has enrolled its participants, which takes some blocks after an approval.
 
+    Studies are enrolled one after the other, so the progress of any study counts.
+
     Raises:
-        CareTraceError: the enrolment has not advanced within the session's timeout.
+        CareTraceError: no enrolment has advanced within the session's timeout.
     """
     found, _ = call_operation(session, STUDY, OneStudy(study))
     if found.enrolling:
         session.feedback.note("waiting until the ledger has enrolled the participants")
-    deadline = time.monotonic() + session.timeout_s
-    while progress := found.enrolling:
-        if time.monotonic() > deadline:
-            detail = "the ledger is still enrolling the participants, so an export would lack some"
-            raise CareTraceError("study.export_changed", detail, hint=hint_for("study.export_changed"))
+    progress: dict[str, EnrolmentProgress] | None = None
+    compare_at = -math.inf
+    while found.enrolling:
+        if time.monotonic() > compare_at:
+            before = progress
+            listed, _ = call_operation(session, STUDIES, NoQuestion())
+            progress = {each.study: each.enrolling for each in listed.studies if each.enrolling}
+            if progress == before:
+                detail = "the ledger is still enrolling the participants, so an export would lack some"
+                raise CareTraceError("study.export_changed", detail, hint=hint_for("study.export_changed"))
+            compare_at = time.monotonic() + session.timeout_s
         sleep(POLL_S)
         found, _ = call_operation(session, STUDY, OneStudy(study))
-        if found.enrolling != progress:
-            deadline = time.monotonic() + session.timeout_s
     return found
 
 

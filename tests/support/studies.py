@@ -89,8 +89,12 @@ class Studies:
 
     def enrol_participants(self) -> None:
         """Send the transactions that real nodes send by themselves after an approval."""
-        while work := ENROLLING.get(self.chain.kept.state).work:
-            self.chain.do("study.enrol", EnrolPortion(work[0].study, work[0].page), [service("west")], "west")
+        while ENROLLING.get(self.chain.kept.state).work:
+            self.enrol_next_page()
+
+    def enrol_next_page(self) -> None:
+        due = ENROLLING.get(self.chain.kept.state).work[0]
+        self.chain.do("study.enrol", EnrolPortion(due.study, due.page), [service("west")], "west")
 
     def patient(self, name: str, home: str = "north", *, is_sealed: bool = True) -> Actor:
         """Register a patient who permits all research."""

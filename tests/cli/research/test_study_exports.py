@@ -1,8 +1,10 @@
 """``caretrace study export`` on three hospitals in one process."""
 
 import json
+import time
 from datetime import date
 from hashlib import sha256
+from unittest.mock import Mock
 
 import pytest
 
@@ -343,10 +345,18 @@ def test_withdrawals_during_an_export_that_leave_fewer_than_five_give_no_file(ow
     assert [each.name for each in own.out.rglob("*") if each.is_file()] == [".export.json"]
 
 
-def test_an_export_right_after_the_approval_waits_until_the_ledger_has_enrolled_everybody(own, monkeypatch):
+def test_an_export_right_after_the_approval_waits_until_earlier_studies_and_its_own_are_enrolled(own, monkeypatch):
+    def enrol_one_study_in_an_hour(_):
+        clock.monotonic.return_value += 3600
+        own.enrol_next_page()
+
+    earlier_study = own.just_approved()
     own.study = own.just_approved()
+    assert own.study != earlier_study
     own.out = own.network.folder / own.study
-    monkeypatch.setattr(study_export, "sleep", lambda _: own.enrol_participants())
+    clock = Mock(wraps=time, **{"monotonic.return_value": 0})
+    monkeypatch.setattr(study_export, "time", clock)
+    monkeypatch.setattr(study_export, "sleep", enrol_one_study_in_an_hour)
 
     assert own.export()["patients"] == len(own.patients)
 
