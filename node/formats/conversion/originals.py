@@ -18,6 +18,7 @@ diagnosis that two sections of a document state equally gets one.
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from datetime import MAXYEAR
 from hashlib import blake2b
 from itertools import accumulate
@@ -250,3 +251,11 @@ def assign_fact_ids(conversion: Conversion, scope: str) -> Iterator[tuple[Clinic
         if fact.is_gap_notice:
             prefix = GAP_NOTICE_PREFIX
         yield fact, prefix + blake2b(name, digest_size=16).hexdigest()
+
+
+def former_names_of(conversion: Conversion, scope: str) -> dict[ClinicalFact, str]:
+    """Return the ``Type/id`` that earlier releases gave those facts whose key has changed since."""
+    facts = [each for each in conversion.facts if each.former_key]
+    as_before = replace(conversion, facts=[replace(each, key=each.former_key) for each in facts], gaps=[])
+    former_ids = (former_id for _, former_id in assign_fact_ids(as_before, scope))
+    return {fact: f"{fact.type}/{former_id}" for fact, former_id in zip(facts, former_ids, strict=True)}

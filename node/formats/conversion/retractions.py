@@ -27,7 +27,7 @@ from typing import NamedTuple
 from node.formats.conversion.cancellations import find_fitting_specimens
 from node.formats.conversion.datatypes import drop_empty
 from node.formats.conversion.facts import ENDED_STATUSES, ClinicalFact, ClinicalFactStatus, Conversion, Json, OrderEvent
-from node.formats.conversion.originals import assign_fact_ids
+from node.formats.conversion.originals import assign_fact_ids, former_names_of
 from node.formats.hl7v2.visit_events import VisitEvent
 
 OUTDATED_NOTE = "Outdated: its hospital has changed this since, and the change is not included. Ask that hospital."
@@ -171,6 +171,8 @@ def replay_retractions(
     if not retractions:
         return replayed
     stated = {name: (fact, each) for each in conversions for name, fact in name_facts(each, scope).items()}
+    # An earlier release may have stored the retraction.
+    stated |= {name: (fact, each) for each in conversions for fact, name in former_names_of(each, scope).items()}
     for retraction in sorted(each for each in retractions if each.fact in stated):
         fact, conversion = stated[retraction.fact]
         if retraction.status == _OUTDATED and not fact.order:

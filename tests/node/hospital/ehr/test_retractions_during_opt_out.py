@@ -6,6 +6,7 @@ import pytest
 
 from caretrace.protocol.consent import Grant, Revoke
 from caretrace.protocol.transaction import derived_id
+from node.formats.conversion import hl7_messages
 from node.formats.conversion.retractions import OUTDATED_NOTE
 from node.hospital.records.conversion.converter import RecordConverter
 from node.hospital.records.store.derivation_table import iter_chart_versions
@@ -154,6 +155,31 @@ async def test_a_withheld_correction_also_marks_the_texts_that_stand_apart_from_
         await send(town, corrections)
 
         assert await titles() == {"Also sent with Egg", "Also sent with Kiwi"}
+
+
+@pytest.mark.slow
+async def test_a_free_text_procedure_of_an_earlier_release_is_retracted_and_stays_so(tmp_path, monkeypatch):
+    def procedure(text, day, action=""):
+        return f"PR1|1||99999^{text}||202602{day}{'|' * 15}{action}"
+
+    stored = (procedure("Biopsy", 26), procedure("Stent", 27), procedure("Graft", 28))
+    async with converting_town(tmp_path, **FEED) as town, town.reading_at_north():
+        town.town.vote_for_treatments()
+        with monkeypatch.context() as earlier_release:
+            earlier_release.setattr(hl7_messages, "_identify_concept", hl7_messages.concept_key)
+            await send(town, [early("ADT^A01", STAY, *stored)])
+            await set_opt_out(town, is_withdrawn=False)
+            await send(town, [late("ADT^A08", STAY, procedure("Biopsy", 26, "D"))])
+        chart = await town.north.ehr.index.chart_of(MRN)
+
+        await send(town, [late("ADT^A08", STAY, procedure("Stent", 27, "D"), procedure("Suture", 28, "D"))])
+        await set_opt_out(town, is_withdrawn=True)
+        await send(town, [late("ADT^A01", STAY.replace("V0", "V1"))])
+        for version in [*iter_chart_versions(town.chain.kept.state, chart)]:
+            await RecordConverter(town.north.ingest_components).convert(version, again=True)
+
+        found, _ = await town.resources("Procedure", chart)
+        assert [each["code"]["text"] for each in found if each["status"] != "entered-in-error"] == ["Graft"]
 
 
 @pytest.mark.slow

@@ -1,11 +1,10 @@
 """Names an original's facts, and finds the stored ones that they repeat or concern."""
 
 from collections.abc import Iterable
-from dataclasses import replace
 
 from node.formats.analysis.identity_keys import DeduplicationKeys, deduplication_keys_of
 from node.formats.conversion.facts import ClinicalFact, Conversion
-from node.formats.conversion.originals import assign_fact_ids
+from node.formats.conversion.originals import assign_fact_ids, former_names_of
 from node.hospital.records.conversion.plan import digest_sender
 from node.hospital.records.conversion.planning.deliveries import build_delivery
 from node.hospital.records.conversion.planning.workspace import PlanningWorkspace
@@ -32,11 +31,8 @@ def _find_former_names(
 ) -> dict[ClinicalFact, str]:
     """Return the names under which an earlier release has stored some facts. Their words must be the same."""
     chart = workspace.chart
-    facts = [each for each in conversion.facts if each.former_key]
-    as_before = replace(conversion, facts=[replace(each, key=each.former_key) for each in facts], gaps=[])
     found = dict[ClinicalFact, str]()
-    for fact, (_, former_id) in zip(facts, assign_fact_ids(as_before, scope), strict=True):
-        name = f"{fact.type}/{former_id}"
+    for fact, name in former_names_of(conversion, scope).items():
         record = "" if chart.named(names[fact]) else chart.named(name)
         stored = chart.document(record) if record else None
         if stored and stored.described.words & {*map(chart.digest, deduplication_keys_of(fact.resource).words)}:
