@@ -241,7 +241,7 @@ class LotHere(Struct, kw_only=True):
 
 
 class UnusablePack(Struct, kw_only=True):
-    """A pack that was ``given`` out when it was already unusable."""
+    """A pack that was ``given`` out unchecked, and was unusable when that was ``reported`` to the ledger."""
 
     serial: str | None
     # "recalled", "expired" or "quarantined": its state when it was ``reported``, which may have begun after ``given``.

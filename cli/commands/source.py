@@ -589,8 +589,8 @@ def ingest_bulk_export(
     EXPORT is a folder of NDJSON files, or one of them. Patients who have no chart here are counted and left out, unless
     the node registers them without a key. You can import an export again. Exits with 1 if something was refused.
 
-    Without a manifest.json, an export with patients and no deletions counts as whole. If it has only changes, give
-    --missing keep.
+    Without a manifest.json that has the request, an export with patients and no deletions counts as whole. If it has
+    only changes, give --missing keep.
     """
     with TemporaryDirectory() as scratch:
         try:

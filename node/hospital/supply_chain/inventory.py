@@ -280,7 +280,7 @@ class InventoryQueries:
         )
 
     def given_unusable(self, lot: bytes) -> list[answers.UnusablePack]:
-        """Return the packs of a lot that were reported as dispensed when they were already unusable.
+        """Return the packs of a lot that were unusable by the time that their dispensing was reported.
 
         Reports in blocks that this node does not have are missing.
         """
