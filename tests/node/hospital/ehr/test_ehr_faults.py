@@ -87,7 +87,7 @@ async def sync_with_fault(town, who, number, fault):
     "fault",
     [
         pytest.param(outcome(500, "a field is missing", "required"), id="500", marks=pytest.mark.slow),
-        pytest.param((504, {"Content-Type": "text/html"}, b"<html>"), id="504", marks=pytest.mark.slow),
+        pytest.param((504, {"Content-Type": "text/html"}, b"<html>"), id="504", marks=pytest.mark.long),
         pytest.param((200, {"Content-Length": "999"}, b"{"), id="truncated", marks=pytest.mark.long),
     ],
 )
