@@ -168,11 +168,13 @@ def _require_guardian(session: Session, patient: str, key: Key) -> None:
 
 
 def _is_named_by_exclusion(session: Session, patient: str, key: Key) -> bool:
-    """As on the ledger, an exclusion that has not begun counts too."""
+    """As on the ledger, an exclusion counts also if it has not begun, or names a former DID."""
+    did = encode_did(key.did)
+    dids = {did, *(fetch_person(session, did).former_dids or ())}
     return any(
         each.kind == "exclusion"
         and each.status in ("active", "pending")
-        and encode_did(key.did) in each.provision.practitioners
+        and not dids.isdisjoint(each.provision.practitioners)
         for each in call_operation(session, CONSENTS, OfPatient(patient))[0].consents
     )
 

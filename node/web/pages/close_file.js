@@ -3,6 +3,7 @@
 // A file is closed by one exclusion of everybody that also holds in emergencies (`isClosing`). The exclusion is signed
 // before the erasures are asked for. js/restrictions.js finishes the job if the node's lists were behind.
 import { LETTERS, parseDid, rawId } from '../js/bytes.js';
+import { Trouble } from '../js/errors.js';
 import { commit, proven, provision, required, submit } from '../js/ledger.js';
 import { sendRequest } from '../js/messages.js';
 import { get, getAll } from '../js/node.js';
@@ -46,6 +47,12 @@ export async function eraseRecords({ me, network, opened }, records) {
   }
 }
 
+/** @param {any} here */
+async function unerased({ me, patient }) {
+  const records = await getAll(me, '/v1/records', { patient }, 'records', 'before');
+  return records.filter(({ erasure }) => !erasure);
+}
+
 /**
  * Ask for the erasure of all records, also of those that a hospital adds meanwhile. Return the hospital of each.
  * @param {any} here
@@ -54,8 +61,7 @@ async function eraseAll(here) {
   /** @type {Map<string, string>} */
   const asked = new Map();
   for (;;) {
-    const records = await getAll(here.me, '/v1/records', { patient: here.patient }, 'records', 'before');
-    const left = records.filter(({ record, erasure }) => !erasure && !asked.has(record));
+    const left = (await unerased(here)).filter(({ record }) => !asked.has(record));
     if (!left.length) return [...asked.values()];
     await eraseRecords(here, left.map(({ record }) => record));
     for (const { record, present_custodian: hospital } of left) asked.set(record, hospital);
@@ -114,14 +120,41 @@ export async function askToErase({ me, names, patient }, hospitals, record, deta
 }
 
 /**
- * Whether the signed-in person may have records of this file erased: the patient may, and a guardian who decides.
+ * Whether the signed-in person is the patient, or a guardian who decides about erasures.
  * @param {any} here
  */
-export async function mayErase({ me, patient }) {
+async function isPatientOrGuardian({ me, patient }) {
   if (patient === me.did) return true;
   const [{ delegates = [] }, { protocol }] = await Promise.all([get(me, `/v1/people/${patient}`), get(me, '/v1/status')]);
   return protocol.version >= GUARDIANS_ERASE_SINCE && delegates.some((/** @type {any} */ { delegate, scopes, attested_by: by }) =>
     delegate === me.did && by.length > 0 && scopes.includes('read') && scopes.includes('consent'));
+}
+
+/**
+ * Whether an exclusion names the signed-in guardian. As on the ledger, it counts also if it has not begun, or names a former DID.
+ * @param {any} here
+ */
+async function isExcludedGuardian(here) {
+  const { me, patient } = here;
+  if (patient === me.did) return false;
+  const [rules, { former_dids: former = [] }] = await Promise.all([rulesOf(here), get(me, `/v1/people/${me.did}`)]);
+  const exclusions = rules.filter((rule) => rule.kind === 'exclusion' && isStanding(rule));
+  return exclusions.some((rule) => [me.did, ...former].some((did) => rule.provision.practitioners.includes(did)));
+}
+
+/**
+ * Whether the signed-in person may have records of this file erased.
+ * @param {any} here
+ */
+export const mayErase = async (here) => await isPatientOrGuardian(here) && !await isExcludedGuardian(here);
+
+/**
+ * Refuse before anything is signed, if the ledger would take the exclusion and refuse the erasures.
+ * @param {any} here
+ */
+async function requireErasable(here) {
+  if (!await isExcludedGuardian(here)) return;
+  if ((await unerased(here)).length) throw new Trouble('close.excluded', 'an exclusion names this guardian');
 }
 
 /**
@@ -133,12 +166,13 @@ export async function mayErase({ me, patient }) {
 export async function closing(here, consents, activated) {
   const { me, patient } = here;
   const isOwn = patient === me.did;
-  if (!await mayErase(here)) return null;
+  if (!await isPatientOrGuardian(here)) return null;
   const isClosed = consents.some(isClosing);
   const others = await otherChartLines(here);
   const kept = others.length ? [words('close.notAll'), ...others].join(' ') : '';
   const close = doing(async () => {
     say(words('app.signing'));
+    await requireErasable(here);
     const subject = { activated, number: 0, missed: [] };
     async function closeShown() {
       if (!isClosed) await excludeEverybody(here);

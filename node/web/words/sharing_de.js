@@ -107,6 +107,7 @@ export default {
   'close.notAll': 'Damit wird nur diese Akte gelöscht.',
   'close.done': 'Die Akte ist geschlossen. Verlangte Löschungen: {number}.',
   'trouble.tx.excludes_guardian': 'Ein Elternteil oder eine gesetzliche Vertretung kann keine andere sperren. Bitten Sie das Krankenhaus, die Vertretung zu beenden.',
+  'trouble.close.excluded': 'Für Sie gilt in dieser Akte eine Sperre. Sie können die Einträge deshalb nicht löschen lassen. Nichts wurde geschlossen. Fragen Sie die vertretene Person oder eine andere gesetzliche Vertretung.',
   'trouble.tx.closed_record': 'Das Krankenhaus hat diesen Eintrag für Vertretungen gesperrt. Sie können ihn deshalb nicht löschen lassen.',
   'trouble.labels.unreachable': 'Ihr eigenes Krankenhaus antwortet nicht, und Themen brauchen es. Versuchen Sie es später. Bis dahin können Sie Freigaben beenden.',
   'trouble.labels.old_release': 'Ihr eigenes Krankenhaus nutzt ein älteres CareTrace, das dies von einer Webseite aus nicht kann. Fragen Sie das Krankenhaus.',

@@ -107,6 +107,7 @@ export default {
   'close.notAll': 'This erases only this health record.',
   'close.done': 'The health record is closed. Erasures asked for: {number}.',
   'trouble.tx.excludes_guardian': 'A parent or guardian cannot block another one. Ask the hospital to end the guardianship.',
+  'trouble.close.excluded': 'Something in this health record is hidden from you, so you cannot have its records erased. Nothing was closed. Ask the patient, or another parent or guardian.',
   'trouble.tx.closed_record': 'The hospital has closed this record to guardians, so you cannot have it erased.',
   'trouble.labels.unreachable': 'Your own hospital does not answer, and topics need it. Try again later. Until then, you can stop sharing.',
   'trouble.labels.old_release': 'Your own hospital uses an older CareTrace, which cannot do this from a web page. Ask the hospital.',

@@ -92,6 +92,21 @@ def test_a_parent_whom_an_exclusion_names_is_refused_before_the_file_is_closed(d
     assert desk(f"patient close --patient {child} --as mum --yes")["erasures"] == [record]
 
 
+def test_a_guardian_whom_an_exclusion_names_by_a_former_did_is_refused_too(desk: Desk) -> None:
+    for name in ("doc", "doc-2"):
+        desk.network.ask("key", "new", name, "--kind", "practitioner", "--no-passphrase")
+        desk(f"practitioner enrol {name} --role physician")
+    desk("practitioner link doc-2 doc")
+    child = child_of_both(desk, 33)
+    desk.add_record(child)
+    desk(f"patient appoint-guardian {child} --guardian doc-2 --scope read --scope consent --until 9d {CHECKED} --yes")
+    exclusion = desk(f"consent exclude --patient {child} --as doc-2 --to doc --category genetics")["exclusion"]
+
+    assert desk.refusal(f"patient close --patient {child} --as doc-2 --yes", 4) == "consent.binds_delegate"
+
+    assert [each["consent"] for each in desk(f"consent list --patient {child}")["consents"]] == [exclusion]
+
+
 def test_a_parent_whom_an_exclusion_names_can_close_a_file_that_has_nothing_to_erase(desk: Desk) -> None:
     child = child_of_both(desk, 32)
     desk(f"consent exclude --patient {child} --as dad --to dad --category genetics")

@@ -54,3 +54,53 @@ test('the desk sees each guardian, by code if the hospital has no name', async (
   assert.match(drawn(guardianLines({ guardians })).textContent, /here: Pia Meyer, until .*2036.*here: Person …father/);
   assert.deepEqual(guardianLines(null), []);
 });
+
+const GUARDIAN = 'did:key:father';
+const RULES_ABOUT_A_GUARDIAN = [
+  // The kind, the status, whom it names, and whether he may still have records erased.
+  ['exclusion', 'active', GUARDIAN, false],
+  ['exclusion', 'pending', GUARDIAN, false],
+  ['exclusion', 'active', 'did:key:former', false],
+  ['exclusion', 'ended', GUARDIAN, true],
+  ['exclusion', 'active', 'did:key:other', true],
+  ['consent', 'active', GUARDIAN, true],
+];
+
+/** The pages of a guardian at a node that has one rule and one record of his child. `sent` has all that is no GET. */
+function asGuardian(kind, status, named) {
+  const sent = [];
+  globalThis.fetch = async (path, { method }) => {
+    if (method !== 'GET') sent.push(path);
+    return Response.json({
+      protocol: { version: 8 },
+      delegates: [{ delegate: GUARDIAN, scopes: ['read', 'consent'], attested_by: ['north'] }],
+      former_dids: path.includes(GUARDIAN) ? ['did:key:former'] : undefined,
+      consents: [{ kind, status, provision: { practitioners: [named] } }],
+      records: [{ record: 'r-1', erasure: null }],
+      next: null,
+    });
+  };
+  const me = { kind: 'staff', did: GUARDIAN };
+  return { sent, here: { me, names: new Names(me, []), patient: 'did:key:child', show() {} } };
+}
+
+test('a guardian whom an exclusion names is offered no erasure of a record', async () => {
+  const { mayErase } = await load('pages/close_file.js');
+
+  for (const [kind, status, named, isPermitted] of RULES_ABOUT_A_GUARDIAN) {
+    assert.equal(await mayErase(asGuardian(kind, status, named).here), isPermitted, `${status} ${kind} of ${named}`);
+  }
+});
+
+test('a guardian whom an exclusion names is refused before the chart is closed', async () => {
+  await loadWordsOf('sharing');
+  const { closing } = await load('pages/close_file.js');
+  const { here, sent } = asGuardian('exclusion', 'active', GUARDIAN);
+  const page = drawn(await closing(here, [], []));
+
+  page.all('button')[0].happens('click');
+  await page.all('button.grave')[0].happens('click');
+
+  assert.match(document.getElementById('said').textContent, /you cannot have its records erased. Nothing was closed/);
+  assert.deepEqual(sent, []);
+});
