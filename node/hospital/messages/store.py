@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
 from typing import Annotated
+from weakref import WeakValueDictionary
 
 import msgspec
 import trio
@@ -106,6 +107,7 @@ class MessageStore:
         self._limits = limits
         self._chart_holds = chart_holds
         self._changing = trio.Lock()
+        self._answering = WeakValueDictionary[bytes, trio.Lock]()
         self._with_open_requests = StoredIdSet(data_keys.store, _REQUESTING.name)
         self.feed = ChangeFeed(self._rows.rows, _MESSAGES.name)
 
@@ -144,6 +146,10 @@ class MessageStore:
     async def sweep(self, limit: int) -> tuple[list[bytes], bool]:
         """Return the next patients of a pass over all who have messages, and whether it has more."""
         return await in_thread(self._rows.rows.sweep_names, limit)
+
+    def answering(self, patient: bytes) -> trio.Lock:
+        """Return the lock to hold from reading a patient's request until its answer is submitted and stored."""
+        return self._answering.setdefault(patient, trio.Lock())
 
     async def change(self, patient: bytes, change: Change, *, erases: bool = False) -> None:
         """Replace a patient's messages. With ``erases``, the earlier ones are destroyed at once."""

@@ -435,16 +435,19 @@ class OfficerMessageRoutes:
             now_ms = self._services.wall_ms()
             return replace(old, details=details, outcome=body.outcome, ended_ms=now_ms, ended_by=officer.name)
 
-        found = next((each for each in await self._store.of(patient) if each.id.hex() == body.id and each.author), None)
-        if found is None:
-            raise _problem("message.not_found", 404)
-        new = answered(found)
-        # The log comes first, so that no answer lacks its trace. The store comes last: if the transaction fails,
-        # the request stays open, and the officer can answer again.
-        await in_thread(self._note, "answer", officer, [patient])
-        if (found.kind, body.outcome) == ("correction", "declined") and found.is_open and found.record:
-            await self._refuse_on_ledger(patient, new)
-        await self._store.change(patient, lambda old: [*map(answered, old)])
+        # Otherwise one officer's refusal could reach the ledger while another's agreement is stored.
+        async with self._store.answering(patient):
+            messages = await self._store.of(patient)
+            found = next((each for each in messages if each.id.hex() == body.id and each.author), None)
+            if found is None:
+                raise _problem("message.not_found", 404)
+            new = answered(found)
+            # The log comes first, so that no answer lacks its trace. The store comes last: if the transaction fails,
+            # the request stays open, and the officer can answer again.
+            await in_thread(self._note, "answer", officer, [patient])
+            if (found.kind, body.outcome) == ("correction", "declined") and found.is_open and found.record:
+                await self._refuse_on_ledger(patient, new)
+            await self._store.change(patient, lambda old: [*map(answered, old)])
         return await in_thread(self._shown, patient, new, reads_only=True)
 
     async def _refuse_on_ledger(self, patient: bytes, answered: StoredMessage) -> None:

@@ -5,11 +5,13 @@ import secrets
 from base64 import b64decode, b64encode
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, closing
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
 import pytest
+import trio
 
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.keys.encryption import Words, find_words, open_message, seal_message, seal_words
@@ -20,6 +22,8 @@ from caretrace.protocol.people import ChooseMember, Delegate
 from caretrace.protocol.record import RequestCorrection
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.transaction import decode_transaction
+from node.hospital.member.batching import run_both
+from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.messages import exchange
 from node.hospital.messages.announcements import AnnouncementWorker
@@ -263,6 +267,39 @@ async def test_a_correction_on_the_ledger_is_one_request_and_is_refused_there(
     about = Words(office.chain_id, PIA.key, MEMBERS.get(ledger.state, "north").organisation_key)
     assert (find_words([sealing_secret(PIA)], refusal.words, about) == "It is right.") == is_by_command
     assert (await office.officer("requests", "north"))["total"] == 0
+
+
+async def test_an_officer_who_agrees_while_another_declines_is_told_that_it_is_answered(
+    office: Office, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    record = await office.record()
+    key = office.north.custodian.encryption_key
+    body = office.request("correction", to="north", record=IdKind.RECORD.id(record))
+    await office.send(body)
+    words = SealedWords(key, seal_words(key, "on the ledger", Words(office.chain_id, PIA.key, PIA.key)))
+    office.chain.do("record.request_correction", RequestCorrection(record, (words,)), [PIA])
+    is_sending = trio.Event()
+    has_agreed = trio.Event()
+    send = MemberContext.send
+
+    async def send_late(*arguments: Any) -> Any:
+        is_sending.set()
+        with trio.move_on_after(0.5):
+            await has_agreed.wait()
+        return await send(*arguments)
+
+    async def agree() -> Any:
+        await is_sending.wait()
+        answer = await office.answer(body)
+        has_agreed.set()
+        return answer
+
+    monkeypatch.setattr(MemberContext, "send", send_late)
+    declined, agreed = await run_both(partial(office.answer, body, "declined"), agree)
+
+    assert (declined.get("outcome"), agreed.get("code")) == ("declined", "message.ended")
+    assert show_newest_correction_request(office.chain.kept.state, record).status == "refused"
+    assert [each["outcome"] for each in await office.messages()] == ["declined"]
 
 
 async def test_an_accepted_correction_stays_in_the_inbox_and_marks_its_record(office: Office) -> None:
