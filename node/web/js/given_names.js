@@ -99,6 +99,16 @@ async function mergeAtHospital(me, entries) {
 /** @type {(one: Entry[], other: Entry[]) => boolean} */
 const isSame = (one, other) => JSON.stringify(one) === JSON.stringify(other);
 
+/** @param {Entry[]} entries */
+const byDid = (entries) => new Map(entries.filter(([, name]) => name).map(([did, name]) => [did, name]));
+
+/**
+ * Her names by DID, as this browser has them.
+ * @param {any} me
+ * @param {Map<string, string>} known names that count unless the copy has newer ones
+ */
+export const namesInBrowser = async (me, known = new Map()) => byDid(await mergeInBrowser(me, [...known], false));
+
 /**
  * Bring the copies up to date, and return her names by DID.
  * @param {any} me
@@ -116,6 +126,5 @@ export async function mergeGivenNames(me, { isKept, known = new Map(), change })
   }
   const withHospital = await mergeAtHospital(me, entries).catch(() => null);
   if (withHospital) entries = await mergeInBrowser(me, withHospital, isKept);
-  const names = new Map(entries.filter(([, name]) => name).map(([did, name]) => [did, name]));
-  return { names, isAtHospital: Boolean(withHospital) };
+  return { names: byDid(entries), isAtHospital: Boolean(withHospital) };
 }

@@ -30,19 +30,22 @@ export const keepPerson = (me) => request('readwrite', (people) => {
   people.clear();
   return people.put(me, 'me');
 });
-/** Store other fields of the kept person. Another window may have signed out, or replaced the key: then nothing changes. */
-export const updatePerson = (me) => request('readwrite', (people) => {
+/** Change what is stored of the kept person. Another window may have signed out, or replaced the key: then nothing changes. */
+const ifKept = (me, change) => request('readwrite', (people) => {
   const asked = people.get('me');
-  asked.onsuccess = () => String(asked.result?.signingPublic) === String(me.signingPublic) && people.put(me, 'me');
+  asked.onsuccess = () => String(asked.result?.signingPublic) === String(me.signingPublic) && change(people);
   return asked;
 });
+/** Store other fields of the kept person. */
+export const updatePerson = (me) => ifKept(me, (people) => people.put(me, 'me'));
 export const forgetPerson = () => request('readwrite', (people) => people.clear());
-/** Keep the name that the person gives to somebody, or with none forget it. Another window may have kept names too. */
-export const keepName = (did, name) => request('readwrite', (people) => {
+/** Keep the name that a practitioner gives to somebody, or with none forget it. Another window may have kept names too. */
+export const keepName = (me, did, name) => ifKept(me, (people) => {
   const asked = people.get('names');
   asked.onsuccess = () => people.put(withName(asked.result ?? new Map(), did, name), 'names');
-  return asked;
 });
+/** Releases up to 0.13.0 kept a patient's names here too, unencrypted. given_names.js has them. */
+export const forgetNames = (me) => ifKept(me, (people) => people.delete('names'));
 /** Names by DID, with one more or, without a name, one less. */
 export const withName = (names, did, name) => {
   if (name) names.set(did, name);

@@ -12,6 +12,10 @@ pytestmark = pytest.mark.cluster
 
 SAID = "Collapsed in the waiting room, could not speak"
 NO_LONGER = r"status of 40[034] |ERR_INTERNET_DISCONNECTED"
+KEPT_IN_DATABASE = """
+    const done = arguments[0];
+    import('/js/keyring.js').then(({ kept }) => kept())
+        .then(([me, names]) => done([me?.did ?? null, [...names ?? []]]))"""
 AS_THE_OLD_RELEASE = """
     const name = Object.keys(localStorage).find((each) => each.startsWith('caretrace.outbox.'));
     const { did, id, untilS, envelope } = JSON.parse(localStorage[name]);
@@ -39,6 +43,9 @@ def test_a_helper_acts_for_a_patient_who_stops_a_recovery_that_nobody_asked_for(
         hers.see("#said", "Done")
         hers.see(f"[data-delegate='{tim}']", "see my records and decide who may read them")
         check(hers, NOT_CLOSE)
+        assert hers.run_until_done(KEPT_IN_DATABASE) == [olga, []]
+        hers.command("Page.reload")
+        hers.see(f"[data-delegate='{tim}']", "Tim (son)")
 
         network.settle()
         act_for_her(his)
@@ -50,6 +57,8 @@ def test_a_helper_acts_for_a_patient_who_stops_a_recovery_that_nobody_asked_for(
         hers.press("#sign-out")
         hers.press("#sign-out-sure")
         hers.see("#said", "You are signed out")
+        assert hers.run_until_done(KEPT_IN_DATABASE) == [None, []]
+        assert "Tim (son)" not in hers.run("return JSON.stringify([localStorage, sessionStorage])")
         hers.run("localStorage.clear()")
         sign_in(hers, pages["north"], network, "olga")
         hers.press("nav a", "Account")
