@@ -42,6 +42,12 @@ def test_only_the_proposer_withdraws_and_can_then_propose_again(tmp_path):
         shown = network.run("members", "proposals", "--node", "east").stdout
         assert re.findall(r"withdrawn +(\d) +(\d)", shown) == [("1", "0")] * 3
 
+        late = members("east", "vote", proposal, exit_code=1)["error"]
+        assert (late["code"], late["message"]) == ("proposal.closed", "this proposal is closed (withdrawn)")
+        entries = network.ask("audit", "network", "--all", "--node", "east")["entries"]
+        refused_votes = [each for each in entries if each["code"] == "proposal.closed"]
+        assert [each["detail"] for each in refused_votes] == [late["message"]]
+
 
 def test_before_version_8_the_proposer_is_told_what_to_do_instead(tmp_path):
     with council(tmp_path, 7) as (_, members):

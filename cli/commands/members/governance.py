@@ -25,6 +25,7 @@ too, the command refuses.
 
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from itertools import islice
@@ -74,7 +75,7 @@ from caretrace.protocol.members import (
     proposal_call,
     proposed_upgrade,
 )
-from caretrace.protocol.refusals import refusal_of
+from caretrace.protocol.refusals import CLOSED_AS_WITHDRAWN, refusal_of
 from cli.command import CliCommand, CommandGroup, CommandResult
 from cli.commands.members.members import describe_pending_changes
 from cli.commands.members.options import officer_appointment_parameters, parse_officers, vote_force_option
@@ -571,18 +572,30 @@ def _propose(
 
 
 def _decide(session: Session, signer: MemberSigningOptions, payload: Value) -> CommandResult:
-    return with_vote_tally(
-        session,
-        submit_member_transaction(session, signer, signer.member(session), payload, proposal_result_fields),
-        payload,
-    )
+    with naming_withdrawal(session, payload):
+        result = submit_member_transaction(session, signer, signer.member(session), payload, proposal_result_fields)
+    return with_vote_tally(session, result, payload)
+
+
+@contextmanager
+def naming_withdrawal(session: Session, payload: Value) -> Iterator[None]:
+    """If a vote is refused because its proposal was withdrawn, let the error say so."""
+    try:
+        yield
+    except CareTraceError as error:
+        if error.code == "proposal.closed" and isinstance(payload, VoteOn):
+            found, _ = call_operation(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(payload.proposal)))
+            if found.withdrawn:
+                error.message = CLOSED_AS_WITHDRAWN
+        raise
 
 
 def _nothing_to_do(member: str, proposal: Proposal | None) -> CommandResult:
     """Return the result of ``--if-needed`` when no vote is needed. Without a proposal, the change was never missing."""
     decision = proposal.status if proposal else "accepted"
     fields = {"proposal": proposal.proposal if proposal else None, "decision": decision, "member": member}
-    why = f"{member} has voted already" if decision == "open" else f"this change is {decision} already"
+    ending = "withdrawn" if proposal and proposal.withdrawn else decision
+    why = f"{member} has voted already" if decision == "open" else f"this change is {ending} already"
     return CommandResult(fields | {"status": "unchanged"}, format_fields(fields.items())).with_sentence(
         f"Nothing to do: {why}."
     )

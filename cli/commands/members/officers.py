@@ -26,7 +26,7 @@ from caretrace.protocol.members import (
 )
 from caretrace.protocol.transaction import transaction_id
 from cli.command import CliCommand, CommandGroup, CommandResult
-from cli.commands.members.governance import preflight_governance_vote, with_vote_tally
+from cli.commands.members.governance import naming_withdrawal, preflight_governance_vote, with_vote_tally
 from cli.commands.members.key_rotation import await_quorum_and_sync, key_rotation_fields, rotation_to_card
 from cli.commands.members.options import officer_appointment_parameters, parse_officers, vote_force_option
 from cli.commands.members.transactions import (
@@ -177,7 +177,8 @@ def submit_multisig_file(session: Session, paths: tuple[Path, ...], force: bool)
     else:
         made = proposal_result_fields
     if known := _sent_before(session, list(complete)):
-        done = await_commit_result(session, known, time.monotonic(), made)
+        with naming_withdrawal(session, call):
+            done = await_commit_result(session, known, time.monotonic(), made)
     else:
         file.require_valid()
         if not complete:
@@ -190,7 +191,8 @@ def submit_multisig_file(session: Session, paths: tuple[Path, ...], force: bool)
             # Which home has the new keys was checked when the file was written.
             risks = find_rekey_risks(fetch_current_status(session), file.call.body.payer, is_home_running=True)
             warn_or_refuse_on_risks(risks, force=force)
-        done = submit_signed_transaction(session, *next(iter(complete.items())), made)
+        with naming_withdrawal(session, call):
+            done = submit_signed_transaction(session, *next(iter(complete.items())), made)
     if made is proposal_result_fields:
         return with_vote_tally(session, done, call)
     return replace(done, note=_FINISH_REKEY) if isinstance(call, ReplaceKeys) else done

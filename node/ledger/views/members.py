@@ -44,6 +44,7 @@ from caretrace.protocol.members import (
     VoteOn,
     proposed_upgrade,
 )
+from caretrace.protocol.refusals import CLOSED_AS_WITHDRAWN
 from node.ledger.contracts.emergency import load_unjustified_emergency
 from node.ledger.contracts.entries import (
     MEMBER_NAMES,
@@ -150,6 +151,8 @@ def add_vote_fields(line: TrailLine, state: StateReader, payload: Value, outcome
         line.approve = payload.approve
         if entry := PROPOSALS.get(state, payload.proposal):
             line.change = _show_change(entry.change)
+            if outcome.code == "proposal.closed" and entry.is_withdrawn:
+                line.detail = CLOSED_AS_WITHDRAWN
     ended = [event for event in outcome.events if isinstance(event, ProposalEnded)]
     line.decided = [_show_decision(state, event) for event in ended] or UNSET
 
