@@ -93,17 +93,20 @@ class BreakGlassService:
         did = parse_did_field(request.patient, "patient")
         # Each emergency must be reviewed, so a client that asks twice opens only one.
         async with self._sending.setdefault((user.did, did), trio.Lock()):
-            await self._sender.wait_if_pending(self._opening.get((user.did, did)), MAY_YET_OPEN)
-            for case, entry in self.active_emergencies(user.did, did):
-                # One whose review is already due is not reused.
-                if self._services.wall_ms() < entry.review_by_ms:
-                    return Emergency(case=IdKind.CASE.id(case), until_s=entry.until_ms // 1000)
-            login = await in_thread(self._journal.record_login, user.login, self._services.wall_ms() // 1000)
-            justification = self._encrypt_justification(user, did, request.words)
-            payload = OpenEmergencyByLogin(did, request.reason, (), justification, login)
-            self._opening[user.did, did] = sent = await self._sender.send(payload, [user.keys.signing])
+            sent = self._opening.get((user.did, did))
+            if sent is None or not self._sender.is_pending(sent):
+                for case, entry in self.active_emergencies(user.did, did):
+                    # One whose review is already due is not reused.
+                    if self._services.wall_ms() < entry.review_by_ms:
+                        return Emergency(case=IdKind.CASE.id(case), until_s=entry.until_ms // 1000)
+                login = await in_thread(self._journal.record_login, user.login, self._services.wall_ms() // 1000)
+                justification = self._encrypt_justification(user, did, request.words)
+                payload = OpenEmergencyByLogin(did, request.reason, (), justification, login)
+                self._opening[user.did, did] = sent = await self._sender.send(payload, [user.keys.signing])
+        # Repeated requests wait together, outside the lock, and get the same outcome.
         outcome = await self._sender.wait(sent, MAY_YET_OPEN)
-        self._opening.pop((user.did, did), None)
+        if self._opening.get((user.did, did)) is sent:
+            del self._opening[user.did, did]
         if outcome.code == "emergency.second_needed":
             raise self._second_needed(user, outcome)
         require_accepted(outcome)

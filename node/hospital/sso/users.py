@@ -326,14 +326,14 @@ class UserTransactionSender:
             raise self._not_committed(sent.tx_id, hint)
         return outcome
 
-    async def wait_if_pending(self, sent: SentTransaction | None, hint: str = "") -> None:
+    async def wait_if_pending(self, sent: SentTransaction) -> None:
         """Wait for an earlier transaction, if it is still pending. Clients repeat a slow request.
 
         Raises:
             SsoRequestError: a block may still include it.
         """
-        if sent is not None and self.is_pending(sent):
-            await self.wait(sent, hint)
+        if self.is_pending(sent):
+            await self.wait(sent)
 
     def is_pending(self, sent: SentTransaction) -> bool:
         """Tell whether a transaction is in no block yet, and a block may still include it."""

@@ -18,7 +18,7 @@ from caretrace.protocol.consent import Exclude, Provision
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.people import ReinstatePractitioner, RevokePractitioner
 from node.hospital.access_log.login_journal import find_login_proof
-from node.hospital.member.batching import run_both
+from node.hospital.member.batching import run_both, run_concurrently
 from node.hospital.member.transaction_outbox import TransactionOutbox
 from node.hospital.sso import users
 from node.hospital.sso.schemas import (
@@ -692,6 +692,32 @@ async def test_a_double_click_opens_one_emergency(hospital: Hospital, monkeypatc
         first, second = await run_both(click, click)
 
     assert first.json()["case"] == second.json()["case"]
+
+
+async def test_repeated_requests_for_an_emergency_wait_together(
+    hospital: Hospital, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    waiting = list[bytes]()
+    all_wait = trio.Event()
+
+    async def time_out_together(_ledger, _commits, tx_id: bytes, _timeout_s: float) -> None:
+        waiting.append(tx_id)
+        if len(waiting) == 3:
+            all_wait.set()
+        await all_wait.wait()
+
+    wanted = {"patient": encode_did(PIA.key), "reason": "OVRER", "words": "found unconscious"}
+    async with hospital.client() as client:
+        await client.post(ENROLMENT, headers=hospital.as_("ito"))
+        hospital.chain.is_holding = True
+        monkeypatch.setattr(users, "wait_for_outcome", time_out_together)
+        click = partial(client.post, EMERGENCIES, json=wanted, headers=hospital.as_("ito"))
+        with trio.fail_after(30):
+            late = await run_concurrently([click] * 3)
+
+    assert {(*told(answer), answer.json()["transaction"]) for answer in late} == {
+        (504, "tx.not_committed", waiting[0].hex())
+    }
 
 
 async def test_a_provider_that_is_gone_keeps_people_out_and_programs_working(hospital: Hospital) -> None:
