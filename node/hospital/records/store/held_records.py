@@ -66,6 +66,7 @@ from node.hospital.records.store.lost_exclusions import (
     LedgerRecordSummary,
     LostDeniedRecords,
     is_lost_version_reingested,
+    is_return_guessed,
 )
 from node.hospital.records.store.part_links import Link, load_whole_part_links, store_whole_part_links
 from node.hospital.vault.data_keys import DataKeyStore
@@ -201,8 +202,13 @@ class HeldRecords:
         return self.knowledge().known(record)
 
     def has_returned(self, record: bytes) -> bool:
-        """Tell whether a lost version was sent again, and is here as a later version."""
-        return is_lost_version_reingested(self._ledger.state, self.data_keys, record, self.knowledge().outline)
+        """Tell whether a lost version was sent again, and is here as a later version. A guess does not count."""
+        is_back = is_lost_version_reingested(self._ledger.state, self.data_keys, record, self.knowledge().outline)
+        return is_back and not self.may_have_returned(record)
+
+    def may_have_returned(self, record: bytes) -> bool:
+        """Tell whether a lost version has a later one of its length, which only a person can confirm."""
+        return is_return_guessed(self._ledger.state, self.data_keys, record, self.knowledge().outline)
 
     def must_keep(self, record: bytes, time_s: int) -> bool:
         """Tell whether this member holds a record according to the ledger, and has no reason to destroy it."""

@@ -1,7 +1,8 @@
 """``vault verify``: decrypts every record as its reader would, and restores damaged ones from a backup.
 
 A damaged record is reported only if this member must still keep it, and it has not *returned*: been sent again as a
-later version. The operator *gives up* a record by listing it in ``lost-records.txt``.
+later version. The operator *gives up* a record by listing it in ``lost-records.txt``. That also confirms a return that
+the node can only guess.
 
 A *reopening* continues the ledger from an earlier block (``epochs.cuts``), and drops the later ones. So the store may
 have records that the ledger lacks, and may have carried out an erasure whose request the ledger has lost.
@@ -33,6 +34,11 @@ from node.hospital.vault.vault import Vault
 from node.ledger.contracts.entries import RECORDS, RecordEntry
 from node.ledger.contracts.record_state import load_versions
 from storage.ledger import Ledger
+
+_UNCONFIRMED = (
+    "it has a later version of the same length, but the node cannot compare their contents. "
+    f"If the sender confirms that it is the same, list this id in {LOST_RECORDS}"
+)
 
 
 def check_record_integrity(
@@ -135,7 +141,9 @@ class VaultVerifier:
         return given_up
 
     def _explain(self, damage: DamagedRecord) -> DamagedRecord:
-        """Mark a missing record that looks erased, if a reopening may have dropped the patient's request."""
+        """Mark a missing record that may be back, or that looks erased by a request which a reopening has dropped."""
+        if self._held.may_have_returned(damage.record):
+            return replace(damage, why=_UNCONFIRMED)
         entry = RECORDS.get(self._ledger.state, damage.record)
         if entry is None or all(cut.height < entry.height for cut in self._ledger.epochs.cuts):
             return damage

@@ -21,7 +21,7 @@ from node.hospital.records.store.derivation_table import (
     DerivationTable,
     read_row_unless_damaged,
 )
-from node.hospital.records.store.id_checks import is_blob_id_of_resource
+from node.hospital.records.store.id_checks import has_id_check, is_blob_id_of_resource
 from node.hospital.records.store.identity_index import FACTS, VersionDeduplicationFacts
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError
@@ -63,8 +63,7 @@ def is_lost_version_reingested(
 
     Without facts, it must have its length, or be a conversion of the same fact.
     """
-    versions = load_versions(state, version)
-    later = [each for each in versions[versions.index(version) + 1 :] if data_keys.has(each)]
+    later = _later_versions(state, data_keys, version)
     if later and (content := content_digest(data_keys, version)):
         return any(content_digest(data_keys, each) == content for each in later)
     lost = outline_of(version) if later else None
@@ -72,6 +71,33 @@ def is_lost_version_reingested(
         return False
     has_its_length = any(each and each.size_bytes == lost.size_bytes for each in map(outline_of, later))
     return has_its_length or _is_converted_again(data_keys, lost, later)
+
+
+def is_return_guessed(state: StateReader, data_keys: DataKeyStore, version: bytes, outline_of: OutlineLookup) -> bool:
+    """Tell whether only its length says that a later version is a lost one. It may be another content.
+
+    A conversion is no such case. If another message fills a lost original, the facts of the real one stay lost.
+    """
+    later = _later_versions(state, data_keys, version)
+    lost = outline_of(version) if later and not content_digest(data_keys, version) else None
+    if lost is None or lost.role & (ConversionRoleFlags.ORIGINAL | ConversionRoleFlags.DERIVED):
+        return False
+
+    def is_identified(each: bytes, blob: bytes) -> bool:
+        """Ingest has compared the ids of both, or a withdrawal has named its record."""
+        known = _facts_of(data_keys, each)
+        is_withdrawal = bool(known and known.facts and known.facts.withdrawn)
+        return is_withdrawal or (has_id_check(data_keys.digest, lost.blob) and has_id_check(data_keys.digest, blob))
+
+    outlines = ((each, outline_of(each)) for each in later)
+    alike = [(each, own.blob) for each, own in outlines if own and own.size_bytes == lost.size_bytes]
+    return bool(alike) and not any(is_identified(*each) for each in alike)
+
+
+def _later_versions(state: StateReader, data_keys: DataKeyStore, version: bytes) -> list[bytes]:
+    """Return the versions after one whose keys are here."""
+    versions = load_versions(state, version)
+    return [each for each in versions[versions.index(version) + 1 :] if data_keys.has(each)]
 
 
 def _is_converted_again(data_keys: DataKeyStore, lost: LedgerRecordSummary, versions: Iterable[bytes]) -> bool:

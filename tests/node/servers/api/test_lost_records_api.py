@@ -171,11 +171,11 @@ async def test_lost_lookalikes_that_return_in_another_order_keep_their_records(p
 async def test_a_lost_record_whose_blob_id_has_no_check_is_still_filled(play: Play) -> None:
     with lost_afterwards(play), pytest.MonkeyPatch.context() as earlier_release:
         earlier_release.setattr("node.hospital.records.ingest.uploads.new_blob_id", lambda *_: bytes(range(16)))
-        await load(play, result("k"))
+        lost = (await load(play, result("k")))["k"]
 
-    await load(play, result("k"))
+    again = (await load(play, result("k")))["k"]
 
-    assert missing(play) == set()
+    assert ([*load_versions(play.chain.kept.state, lost)], missing(play)) == ([lost, again], {lost})
 
 
 async def test_the_exclusion_of_a_lost_result_covers_the_report_that_names_it(play: Play) -> None:
@@ -205,7 +205,21 @@ async def test_a_lost_file_that_is_added_again_fills_its_record_once(play: Play,
     again = await add(play, content, once=once)
     other = await add(play, content[:-1] + b"x", once=once)
 
-    assert (again["amends"], other.get("amends"), missing(play)) == (lost, None, set())
+    assert (again["amends"], other.get("amends"), missing(play)) == (lost, None, {parse_typed_id("r", lost)})
+
+
+async def test_a_loss_that_only_an_equal_length_would_end_is_reported_until_a_person_confirms(play: Play) -> None:
+    with lost_afterwards(play):
+        lost = (await add(play, b"Benign."))["record"]
+
+    await add(play, b"Cancer.")
+
+    await play.node.scrubber.step()
+    assert [*play.node.scrubber.missing] == [parse_typed_id("r", lost)]
+    (named,) = (await play.type("vault", "verify", exit_code=6))["damaged"]
+    assert (named["record"], "cannot compare" in named["why"]) == (lost, True)
+    (play.node.folder / "lost-records.txt").write_text(lost)
+    assert (await play.type("vault", "verify"))["ok"]
 
 
 @pytest.mark.parametrize("flags", [(), ("--no-wait",)])
