@@ -36,7 +36,7 @@ from cli.prompts import print_status
 from cli.service import find_stored_passphrase
 from cli.session import resolve_home
 from node.hospital.access_log.restore_time import write_restore_time
-from node.hospital.backup.backups import RestoredHome, restore_file
+from node.hospital.backup.backups import RestoredHome, describe_missing_rows, restore_file
 from node.hospital.backup.backups import restore_home as restore_set
 from node.hospital.backup.encryption import load_backup_key
 from node.hospital.backup.lost_sets import find_lost_sets
@@ -281,7 +281,9 @@ def _recover(
     # An earlier command has restored this home, but has not replaced its keys.
     if begun is None and ledger.has_keys_of_backup(home):
         ledger.require_stopped_home_of_set(backups, name, home)
-        begun = recovery.create_restore_progress(home, name, backups.load(name).ciphertexts, {})
+        # The node finds lost records again by itself, but not lost rows.
+        rows = describe_missing_rows(backups, name)
+        begun = recovery.create_restore_progress(home, name, backups.load(name).ciphertexts, rows)
     if begun is None:
         restored = _restore_home(backups, name, identities, home)
         begun = recovery.create_restore_progress(home, name, restored.blobs, restored.missing | restored.missing_files)

@@ -121,9 +121,11 @@ from storage.sqlite import find_corruption
 _RECORD = re.compile(r"\A[0-9a-f]{64}\Z")
 _DISK_FULL = (errno.ENOSPC, errno.EDQUOT)
 _OVERWRITTEN = "this file was overwritten; older backups need it, but the new one does not"
-_LOST_ROW = (
-    "it was damaged at {}, and may be a patient's objection, protection or chart hold. "
-    "Mend it there with caretrace vault verify --backup BACKUPS/vault, and adopt a new backup"
+_LOST_ROW = "it was damaged at {member}, and may be a patient's objection, protection or chart hold. {advice}"
+_BEFORE_ADOPTION = "Mend it there with caretrace vault verify --backup BACKUPS/vault, and adopt a new backup"
+_BEFORE_LOSS = "Mend it with caretrace vault verify --backup BACKUPS/vault, and make a new backup"
+_AFTER_RESTORE = (
+    "The other members may not have it, so have the privacy officer check these restrictions before staff use the node"
 )
 
 
@@ -476,6 +478,7 @@ def verify_backups(backups: BackupFolder, progress: Progress) -> BackupVerificat
     if readable:
         for entry, why in backups.missing_files(readable[-1]).items():
             bad[archive_name_to_home_path(entry)] = f"the newest backup lacks it, because {why}"
+        bad |= describe_missing_rows(backups, readable[-1], _BEFORE_LOSS)
     for count, (name, size_bytes) in enumerate(sizes.items(), 1):
         blob = bytes.fromhex(name)
         try:
@@ -583,7 +586,7 @@ def restore_home(
         # The node's migration then makes rows of the small ones, and moves the others into subfolders.
         missing = _fill_vault(Vault(PrivateFolder(home.resolve(config.vault))), backups.vault, content, progress)
     if content.store:
-        lost = restore_store(backups, content.store, identities, place)
+        lost = restore_store(backups, content.store, identities, place) | describe_missing_rows(backups, name)
         # Release 0.5.0 must take the folder for a missing disk, even before this release has run here.
         (place.keys / MARKER).unlink(missing_ok=True)
         mount_guards(home, config)["datakeys"].claim()
@@ -598,6 +601,18 @@ def restore_home(
     write_private(home.config_file, settings, replace=True)
     (home.path / _MARKER).unlink()
     return RestoredHome(config.name, content.ciphertexts - len(missing), missing | lost, months)
+
+
+def describe_missing_rows(backups: BackupFolder, name: str, advice: str = _AFTER_RESTORE) -> dict[str, str]:
+    """Return the rows that were damaged when a set was made, each with what to do.
+
+    The node refused whatever needed such a row. A store from this set cannot, because nothing tells the row's name.
+    """
+    why = _LOST_ROW.format(member=backups.outline(name).member, advice=advice)
+    try:
+        return dict.fromkeys(backups.missing_rows(name), why)
+    except BackupError:  # A damaged list must not stop a restore.
+        return {f"a row in the unreadable list sets/{name}.rows": why}
 
 
 def find_restored_set(home: Home, config: Config) -> str | None:
@@ -752,7 +767,7 @@ def adopt_predecessor_backup(
         lost = _fill_vault(vault, backups.vault, content, progress)
         if content.store:
             missing |= restore_store(backups, content.store, identities, StorePaths.unpacked_in(unpacked.path))
-        missing |= dict.fromkeys(backups.missing_rows(name), _LOST_ROW.format(content.member))
+        missing |= describe_missing_rows(backups, name, _BEFORE_ADOPTION)
         for secret in secrets:
             if not (path := home.retired_key_file(public_key("encryption", secret))).exists():
                 create_key_file(path, "retired", {"encryption": secret}, own_passphrase)

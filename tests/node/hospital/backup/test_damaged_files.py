@@ -18,7 +18,7 @@ from node.hospital.vault.rows import KEY_BYTES, NAMES_KEY, encrypt_row
 from node.settings.home import Home, load_config
 from storage.sqlite import FileSchema
 from tests.support.backup_home import Hospital
-from tests.support.store_damage import PAGE_BYTES, flip, flip_in_index, pages_of, slot_of, store_in
+from tests.support.store_damage import PAGE_BYTES, damage_row, flip, flip_in_index, pages_of, slot_of, store_in
 
 
 @pytest.fixture
@@ -169,6 +169,21 @@ def test_every_backup_names_a_row_whose_key_was_damaged_after_its_first_backup(n
     flip(north.store.place.key_file, slot * KEY_BYTES)
 
     assert [list(north.back_up(day).damaged) for day in (1, 2)] == [[f"row {slot}"]] * 2
+
+
+def test_a_check_and_a_restore_name_the_damaged_row_that_a_backup_lacks(north: Hospital, tmp_path: Path) -> None:
+    north.store.change({"test-01": b"an objection"})
+    damage_row(north.store.place, "test-01")
+    row = f"row {slot_of(north.store.place, 'test-01')}"
+    name = north.back_up().name
+
+    restored = north.restore(name, Home(tmp_path / "other"))
+
+    assert ([*north.bad()], [*restored.missing]) == ([row], [row])
+    assert "objection" in restored.missing[row]
+    (north.backups.folder / "sets" / f"{name}.rows").write_text("{")
+    (unreadable,) = north.restore(name, Home(tmp_path / "third")).missing
+    assert f"{name}.rows" in unreadable
 
 
 def test_a_backup_names_a_new_row_that_its_page_does_not_list(north: Hospital) -> None:
