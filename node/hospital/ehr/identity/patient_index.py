@@ -29,7 +29,7 @@ from msgspec.structs import replace
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.treatment import Reason
 from node.formats.fhir.patient_matching import Demographics, IdentityTraits, traits_of
-from node.hospital.ehr.identity.discovery import PatientDiscoveryWorker
+from node.hospital.ehr.identity.discovery import PatientDiscoveryWorker, is_hospital_of_chart
 from node.hospital.ehr.identity.merged_restrictions import MrnRestrictionCopier
 from node.hospital.ehr.stays.history import VisitHistoryStore
 from node.hospital.ehr.stays.rules import Situation, derive_treatment
@@ -53,6 +53,8 @@ from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, Patient, is_member
 from node.ledger.contracts.record_state import require_record
 from node.ledger.contracts.signers import is_unclaimed_patient
 from node.ledger.views.activations import activating_account
+
+_BY_OTHER_HOSPITAL = "the other hospital"
 
 
 def _rests_on_merge(link: ChartLink) -> bool:
@@ -379,6 +381,9 @@ class MasterPatientIndex:
         await in_thread(lambda: self.store.settle_deaths([*mrns, *self.store.mrns_of(source)]))
         is_empty = not await in_thread(self.store.mrns_of, source)
         relations = await in_thread(self.relations.relations, source)
+        if is_empty:
+            # The visit and the other links start a discovery, so this comes first.
+            await self._keep_apart(relations, target)
         if relations.grade_of(target) in ("match", "possible"):
             await self.treatments.copy_declaration(source, target)
         if reason := await self._open_visit_reason(mrns):
@@ -395,26 +400,37 @@ class MasterPatientIndex:
             await self._store_link(source, ChartLink(chart=link.chart, grade="ended", is_emptied_duplicate=is_emptied))
         await self.discovery.request(source, is_visit=False)
 
+    async def _keep_apart(self, emptied: StoredChartRelations, target: bytes) -> None:
+        """Keep the chart that has another one's MRNs now apart from the people who are distinct from that one."""
+        others = dict.fromkeys((*(each.chart for each in emptied.graded), *(did for did, _ in emptied.separated)))
+        for link in filter(None, map(emptied.link_to, others)):
+            if link.grade != "distinct" or link.chart == target:
+                continue
+            if not await in_thread(self._is_unrelated_patient, link.chart, target):
+                continue
+            # The other hospital has decided for the emptied chart. It learns only of links that have a ``by``.
+            is_local = bool(await in_thread(self.store.mrns_of, link.chart))
+            is_theirs = not link.by and not is_local
+            await self._store_link(target, replace(link, by=_BY_OTHER_HOSPITAL) if is_theirs else link)
+
     async def _hand_over_link(self, link: ChartLink, target: bytes, *, is_merge: bool) -> None:
-        """Give a link of an emptied chart to the one that has its MRNs now."""
+        """Give a match or a possible match of an emptied chart to the one that has its MRNs now."""
         known = await in_thread(self.relations.relations, target)
-        if link.chart == target or link.grade == "ended" or has_direct_match([known], link.chart):
+        if link.chart == target or link.grade not in ("match", "possible") or has_direct_match([known], link.chart):
             return
-        if link.grade == "distinct":
-            if await in_thread(self._is_unrelated_patient, link.chart, target):
-                await self._store_link(target, link)
-        elif link.is_suspected_duplicate or (is_merge and link.grade == "match"):
+        if link.is_suspected_duplicate or (is_merge and link.grade == "match"):
             await self._store_link(target, link)
             await self.request_record_moves(target)
         else:
             await self.link_charts(target, link.chart, link.grade if link.by else "possible", link.by)
 
     def _is_unrelated_patient(self, other: bytes, chart: bytes) -> bool:
-        """Tell whether ``other`` has an MRN here, and nothing yet says how it relates to a chart. This blocks."""
+        """Tell whether ``other`` is in use, here or elsewhere, and nothing yet relates it to a chart. This blocks."""
         person = self.person_of(chart)
         related = {*person.same, *person.possible, *person.linked, *person.restricting.possible}
         is_related = other in related or self.relations.relations(chart).link_to(other) is not None
-        return bool(self.store.mrns_of(other)) and not is_related
+        is_foreign = not is_hospital_of_chart(self._context.state, self._context.member, other)
+        return (is_foreign or bool(self.store.mrns_of(other))) and not is_related
 
     async def _open_visit_reason(self, mrns: Sequence[str]) -> Reason | None:
         """Return the kind of the visit that has begun under one of these MRNs, and still needs a treatment."""

@@ -16,6 +16,7 @@ from caretrace.protocol.consent import Exclude, Provision
 from caretrace.protocol.own_log import log_fetch_grant_signing_bytes
 from caretrace.protocol.people import Delegate, LinkIdentity
 from caretrace.protocol.signatures import sign
+from node.hospital.ehr.discovery_responder import DiscoveryResponder
 from node.hospital.ehr.gaps import ChartCoverageRequest, SyncCoverageQuery
 from node.hospital.ehr.identity.discovery_messages import MATCHES_SERVICE, ChartIdentityRequest
 from node.hospital.member.custodian import PeerUnreachableError
@@ -92,6 +93,35 @@ async def test_a_private_topic_covers_the_other_hospitals_chart_also_while_hers_
     north.start()
     south.start(discovery_partners=("north",))
     assert await south.see("901", DIAGNOSIS) == ["Fracture", "record.in_doubt"]
+
+
+@pytest.mark.parametrize(("decider", "is_older"), [("south", True), ("north", False)])
+@in_region
+async def test_two_people_stay_apart_when_the_mrn_of_one_moves_to_another_chart(
+    north, south, decider, is_older, monkeypatch
+):
+    grade = DiscoveryResponder._grade
+
+    def as_older_release(responder, chart, queried, before, decided):
+        return grade(responder, chart, queried, before, decided if before else None)
+
+    if is_older:
+        monkeypatch.setattr(DiscoveryResponder, "_grade", as_older_release)
+    await transfer(north, south)
+    await north.region.settle()
+    pair = south.chart("901"), north.chart("101")
+    own, other = pair if decider == "south" else pair[::-1]
+    await getattr(north.region, decider).node.ehr.index.link_charts(own, other, "distinct", "Carla Roth")
+    assert await south.see("901") == ["Contrast"]
+    north.region.chain.register(ada := Actor("ada"), "south")
+
+    move = {"numbers": [f"{south.system}|901"], "patient": encode_did(ada.key), "reason": "her own key", "all": True}
+    assert (await south.desk("/v1/patient-numbers/moves", **move))["left"] == []
+    await south.report("A01", "901", "again")
+
+    assert (await south.see("901"), await north.see("101")) == (["Contrast"], ["Penicillin"])
+    # The older release has matched them for a moment.
+    assert (ada.key in north.node.ehr.index.relations.relations(pair[1]).namesakes) == is_older
 
 
 @pytest.mark.parametrize("national", ["", "Y456"])
