@@ -113,7 +113,7 @@ async def list_search_candidates(
     async def show(request: RecordSearchRequest, completeness: ChartCompleteness, hits: RecordSearchHits) -> Candidates:
         page = hits.found[: request.limit - 1]
         is_list = request.kind == DOCUMENT
-        statuses = await _find_statuses(services, request, page) if is_list else DocumentStatuses({}, set())
+        statuses = await _find_statuses(services, request, page) if is_list else DocumentStatuses({}, set(), set())
         if is_list:
             # Their custodians have not answered the search, so asking again would only delay it.
             statuses.unanswered.update(load_versions(services.ledger.state, each.record)[-1] for each in hits.unsorted)
@@ -245,6 +245,7 @@ def _candidate(
     entry = RECORDS.get(state, match.record)
     assert entry is not None, "a search finds only registered records"
     first = load_versions(state, match.record)[0]
+    custodian = latest_successor_or_self(entry.custodian, state)
     return Candidate(
         record=IdKind.RECORD.id(match.record),
         first=IdKind.RECORD.id(first),
@@ -253,10 +254,11 @@ def _candidate(
         kind=_fhir_type_of(match),
         is_closed_message=match.kind == CLOSED_MESSAGE,
         entry=_show_at(state, match.record, height) if with_entry or match.kind is None else None,
-        custodian=latest_successor_or_self(entry.custodian, state),
+        custodian=custodian,
         is_counted=rights.is_counted(match.record),
         status=statuses.found.get(match.record, ""),
         may_be_withdrawal=match.record in statuses.unanswered and match.record != first,
+        is_custodian_too_old=custodian in statuses.too_old,
     )
 
 

@@ -31,6 +31,7 @@ GAP_EXTENSION = "urn:caretrace:gap"
 COPY_EXTENSION = "urn:caretrace:ehr-copy"
 NOT_ASKED_SYSTEM = "urn:caretrace:not-asked"
 RAW_MESSAGE = "record.raw_message"
+STATUS_UNKNOWN = "search.status_unknown"
 
 _NOT_SEARCHED = "search.not_searched"
 _ERASED = "record.erased"
@@ -193,9 +194,16 @@ class SearchGaps:
     def add_possible_withdrawal(self, candidate: Candidate) -> None:
         """Add a version that is left out of a list, because FHIR has no status for "corrected or withdrawn"."""
         member = candidate.custodian
-        detail = f"{member} has not said whether these records correct or withdraw earlier ones"
-        self._add("search.status_unknown", member, "unreachable", detail, f"{DOCUMENT}/{candidate.record}")
-        self._refusal = self._refusal or _unreachable(detail)
+        question = "whether these records correct or withdraw earlier ones"
+        if candidate.is_custodian_too_old:
+            detail = f"{member} must upgrade before it can say {question}. Read them, and ask there"
+            self._add(STATUS_UNKNOWN, member, "unknown", detail, f"Binary/{candidate.record}")
+            refusal = ProblemError(502, STATUS_UNKNOWN, f"{detail}: Binary/{candidate.record}")
+        else:
+            detail = f"{member} has not said {question}"
+            self._add(STATUS_UNKNOWN, member, "unreachable", detail, f"{DOCUMENT}/{candidate.record}")
+            refusal = _unreachable(detail)
+        self._refusal = self._refusal or refusal
         self.is_counted = False
 
     def add_unsearched(self, member: str, record: str) -> None:
