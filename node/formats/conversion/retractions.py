@@ -170,9 +170,9 @@ def replay_retractions(
     replayed = [*conversions]
     if not retractions:
         return replayed
-    stated = {name: (fact, each) for each in conversions for name, fact in name_facts(each, scope).items()}
-    # An earlier release may have stored the retraction.
-    stated |= {name: (fact, each) for each in conversions for fact, name in former_names_of(each, scope).items()}
+    # An earlier release may have stored the retraction. But a fact that still has such a name keeps it.
+    stated = {name: (fact, each) for each in conversions for fact, name in former_names_of(each, scope).items()}
+    stated |= {name: (fact, each) for each in conversions for name, fact in name_facts(each, scope).items()}
     for retraction in sorted(each for each in retractions if each.fact in stated):
         fact, conversion = stated[retraction.fact]
         if retraction.status == _OUTDATED and not fact.order:

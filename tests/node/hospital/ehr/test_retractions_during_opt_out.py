@@ -157,11 +157,28 @@ async def test_a_withheld_correction_also_marks_the_texts_that_stand_apart_from_
         assert await titles() == {"Also sent with Egg", "Also sent with Kiwi"}
 
 
+def procedure(text, day, action=""):
+    return f"PR1|1||99999^{text}||202602{day}{'|' * 15}{action}"
+
+
+@pytest.mark.slow
+async def test_the_deletion_of_a_procedure_without_text_leaves_one_with_the_same_free_text_code(tmp_path):
+    async with converting_town(tmp_path, **FEED) as town, town.reading_at_north():
+        town.town.vote_for_treatments()
+        await send(town, [early("ADT^A01", STAY, procedure("", 26), procedure("Stent", 26))])
+        chart = await town.north.ehr.index.chart_of(MRN)
+        await set_opt_out(town, is_withdrawn=False)
+
+        await send(town, [late("ADT^A08", STAY, procedure("", 26, "D"))])
+
+        await set_opt_out(town, is_withdrawn=True)
+        await send(town, [late("ADT^A01", STAY.replace("V0", "V1"))])
+        found, _ = await town.resources("Procedure", chart)
+        assert [each["code"]["text"] for each in found if each["status"] != "entered-in-error"] == ["Stent"]
+
+
 @pytest.mark.slow
 async def test_a_free_text_procedure_of_an_earlier_release_is_retracted_and_stays_so(tmp_path, monkeypatch):
-    def procedure(text, day, action=""):
-        return f"PR1|1||99999^{text}||202602{day}{'|' * 15}{action}"
-
     stored = (procedure("Biopsy", 26), procedure("Stent", 27), procedure("Graft", 28))
     async with converting_town(tmp_path, **FEED) as town, town.reading_at_north():
         town.town.vote_for_treatments()
