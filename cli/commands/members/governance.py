@@ -25,7 +25,7 @@ too, the command refuses.
 
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from itertools import islice
@@ -584,9 +584,11 @@ def naming_withdrawal(session: Session, payload: Value) -> Iterator[None]:
         yield
     except CareTraceError as error:
         if error.code == "proposal.closed" and isinstance(payload, VoteOn):
-            found, _ = call_operation(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(payload.proposal)))
-            if found.withdrawn:
-                error.message = CLOSED_AS_WITHDRAWN
+            # The refusal is the result. If this lookup fails, it keeps the ledger's own words.
+            with suppress(CareTraceError):
+                found, _ = call_operation(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(payload.proposal)))
+                if found.withdrawn:
+                    error.message = CLOSED_AS_WITHDRAWN
         raise
 
 
