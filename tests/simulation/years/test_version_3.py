@@ -317,6 +317,7 @@ async def east_seals_the_logs_of_both_hospitals(at: Hospitals) -> None:
         ("sealed-at-south", "south/ehr"),
         ("left-by-south", "south/ehr"),
         ("clerk-of-east", "ehr"),
+        ("operator", "caretrace-offices"),
     }
     assert None not in [each["seal"] for each in looks]
     assert (await at.do("east", "audit verify-log"))["ok"] is True
