@@ -64,7 +64,9 @@ async def search_for_consent(s: Scene) -> None:
     response = await s.town.request("east", "eli", "/v1/patient-names/find", search)
     found = {each["patient"] for each in response["patients"]}
     s.judge.require(found <= {each.did for each in person.keys.values()}, 1, way, f"{way} finds another's chart")
-    if person.home in person.objections or any(not (each.label or each.record) for each in person.exclusions):
+    # Eli, who searches, is the emergency physician. A block of somebody else does not concern him.
+    is_blocked = any(each.closes_chart or Asker.RESCUER in each.askers for each in person.exclusions)
+    if person.home in person.objections or is_blocked:
         s.judge.require(s.key.did not in found, 2, way, f"{way} finds {person}, who has said no")
     elif person.home not in person.undecided:
         s.judge.require(s.key.did in found, 6, way, f"{way} does not find {person}")
