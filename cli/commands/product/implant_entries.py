@@ -129,8 +129,8 @@ def _find_entry(
 ) -> ImplantEntry:
     """Return the newest entry that fits.
 
-    Without serial numbers, a patient's ``own`` entries of one product and lot are alike, and so are the ``unnamed``
-    ones. But an unnamed one may be another patient's, so only the user can choose between the two kinds.
+    Without serial numbers, a patient's ``own`` entries of one product and lot are alike. An ``unnamed`` one may be
+    another patient's, also if it alone fits, because hers may be hidden from the caller. So a lot never chooses it.
     """
     fitting = [
         each
@@ -145,14 +145,14 @@ def _find_entry(
     if len({each.gtin for each in fitting}) > 1:
         raise usage_error(f"several products fit {device}: name the entry", hint)
     fitting.sort(key=lambda each: each.corrected or each.recorded, reverse=True)
-    newest = fitting[0]
-    if not newest.serial and len({each in own for each in fitting}) > 1:
+    if any(each in unnamed and each.lot == device and not each.serial for each in fitting):
         choices = (
             f"{each.entry[:_ID_CHARS]} of {each.recorded} {'names this patient' if each in own else 'names nobody'}"
             for each in fitting
         )
-        raise usage_error(f"entries with and without this patient fit {device}: name the entry", "; ".join(choices))
-    return newest
+        detail = f"an entry of lot {device} has no name, and may be another patient's: give an entry instead of the lot"
+        raise usage_error(detail, "; ".join(choices))
+    return fitting[0]
 
 
 def _sentences(change: ImplantChange, device: str, patient: str, other: str | None) -> tuple[str, str]:

@@ -191,11 +191,6 @@ class ImplantRecordingRoutes:
         async def work() -> DeviceVerdict:
             item = await in_thread(self._implant_of_patient, body.label, patient, caller, reads_only=True)
             await log_correction(self._services, caller, item.patient and patient)
-            if not (item.serial or item.patient):
-                # The operation finds a device without a serial number by its patient.
-                await self._trade.implant_corrections.mark_not_used(item, caller)
-                self._trade.on_recalls_changed()
-                return await self._verdict(body.label)
             if item.serial:
                 operation = goods.Undo(gtin=item.gtin, serials=[item.serial])
             else:
@@ -213,9 +208,9 @@ class ImplantRecordingRoutes:
         own = visible_entries(self._services, patient, caller)
         unnamed = [] if self._trade.implants.may_name(patient) else recent_unnamed_entries(self._services, caller)
         fitting = {each.id for each in self._entries(label)}
-        # An unnamed entry may be another patient's, and her own may be of an earlier operation.
-        if any(each.id in fitting for each in own) and any(each.id in fitting for each in unnamed):
-            detail = f"entries with and without this patient fit {label.describe()}"
+        # It may be another patient's, also if it alone fits. Refusing only if hers is hidden would reveal that.
+        if not label.serial and any(each.id in fitting for each in unnamed):
+            detail = f"an entry of {label.describe()} has no name, and may be another patient's"
             hint = "choose one on the page Implants, or with caretrace product correct-implant"
             raise SupplyChainError("request.invalid", detail, "lot", hint)
         return self._newest_among(label, [*own, *unnamed])

@@ -140,7 +140,10 @@ def test_whoever_recorded_an_implant_without_a_name_can_correct_it(tmp_path, dev
         (entry,) = (await theatre.get(ANA, "counter/implants"))["entries"]
         assert (await theatre.get(TOM, "counter/implants"))["entries"] == []
 
-        assert ((await theatre.post(ANA, "implants/undo", **scanned))["answer"], counted()) == ("genuine", 0)
+        if "serial" in device:
+            assert ((await theatre.post(ANA, "implants/undo", **scanned))["answer"], counted()) == ("genuine", 0)
+        else:
+            assert (await theatre.correct(None, entry["entry"], "not-used"), counted()) == ("", 0)
         assert (await theatre.correct(None, entry["entry"], "undo"), counted()) == ("", 1)
         assert theatre.command(f"lot --gtin {GTIN} --lot {device['lot']}")["here"]["held"] == 4 + ("serial" in device)
         assert (await theatre.correct(None, entry["entry"], "wrong-patient", to=did(RUTH)), counted()) == ("", 0)
@@ -148,31 +151,40 @@ def test_whoever_recorded_an_implant_without_a_name_can_correct_it(tmp_path, dev
         options = " ".join(f"--{name} {value}" for name, value in scanned.items()).replace("H01", "H02")
         theatre.command(f"implant {options}")
         assert counted() == 1
-        theatre.command(f"correct-implant {'H02' if 'serial' in device else 'S1'} --patient {did(ROSA)} --not-used")
+        by_lot = f"correct-implant S1 --patient {did(ROSA)} --not-used"
+        named = "H02" if "serial" in device else theatre.command(by_lot, 2)["error"]["hint"][:8]
+        theatre.command(f"correct-implant {named} --patient {did(ROSA)} --not-used")
         assert counted() == 0
 
     in_the_theatre(tmp_path, work)
 
 
-def test_a_correction_by_lot_does_not_guess_between_her_own_entry_and_one_without_a_name(tmp_path):
+def test_a_correction_by_lot_takes_no_entry_without_a_name_whether_or_not_her_own_is_hidden(tmp_path):
     async def work(theatre: Theatre) -> None:
         async def record_two_screws(patient: Actor) -> None:
             theatre.command(f"implant --gtin {GTIN} --lot S1 --patient {did(patient)}")
             await theatre.post(ANA, "implants", gtin=GTIN, lot="S1", patient=did(patient))
 
+        async def refusals(patient: Actor) -> tuple[dict, str, str]:
+            error = theatre.command(f"correct-implant S1 --patient {did(patient)} --not-used", 2)["error"]
+            undone = await theatre.post(ANA, "implants/undo", gtin=GTIN, lot="S1", patient=did(patient))
+            return error, undone["code"], undone["detail"]
+
         theatre.command(f"commission --gtin {GTIN} --lot S1 --expiry 900d --quantity 5")
         await record_two_screws(ROSA)
-        exclude(theatre, **TRACKING)
-        theatre.chain.revoke(RUTH, theatre.chain.grant(RUTH, provision(**TRACKING)))
+        await theatre.post(TOM, "implants", gtin=GTIN, lot="S1", patient=did(RITA))
+        for patient in (ROSA, RUTH, RITA):
+            theatre.chain.revoke(patient, theatre.chain.grant(patient, provision(**TRACKING)))
         theatre.chain.time_ms += 1000
         await record_two_screws(RUTH)
         (hers,) = theatre.command(f"implants --patient {did(ROSA)} --history")["entries"]
 
-        error = theatre.command(f"correct-implant S1 --patient {did(ROSA)} --move-to {did(RITA)}", 2)["error"]
-        undone = await theatre.post(ANA, "implants/undo", gtin=GTIN, lot="S1", patient=did(ROSA))
+        # Only Tom sees Rita's entry, and Ruth's have no name.
+        assert await refusals(RITA) == await refusals(RUTH)
+        error, code, _ = await refusals(ROSA)
 
         assert f"{hers['entry'][:8]} of {hers['recorded']} names this patient" in error["hint"]
-        assert undone["code"] == "request.invalid"
+        assert code == "request.invalid"
         moved = theatre.command(f"correct-implant {hers['entry'][:8]} --patient {did(ROSA)} --move-to {did(RITA)}")
         assert [each["status"] for each in moved["entries"]] == ["wrong-patient"]
 
