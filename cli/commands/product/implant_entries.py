@@ -17,7 +17,7 @@ from caretrace.operations.product import (
 )
 from cli.command import CliCommand, CommandResult
 from cli.commands.product.patients import fetch_patient_labels
-from cli.layout import format_table
+from cli.layout import format_table, shorten_ids_and_times
 from cli.options import with_read_only_session
 from cli.prompts import confirm, should_confirm
 
@@ -146,12 +146,13 @@ def _find_entry(
         raise usage_error(f"several products fit {device}: name the entry", hint)
     fitting.sort(key=lambda each: each.corrected or each.recorded, reverse=True)
     if any(each in unnamed and each.lot == device and not each.serial for each in fitting):
-        choices = (
-            f"{each.entry[:_ID_CHARS]} of {each.recorded} {'names this patient' if each in own else 'names nobody'}"
+        choices = "".join(
+            f"\n    {each.entry[:_ID_CHARS]}  recorded {shorten_ids_and_times(each.recorded)}, "
+            + ("for this patient" if each in own else "without a name")
             for each in fitting
         )
-        detail = f"an entry of lot {device} has no name, and may be another patient's: give an entry instead of the lot"
-        raise usage_error(detail, "; ".join(choices))
+        detail = f"an entry of lot {device} has no name, and may be another patient's"
+        raise usage_error(detail, f"give one of these entries instead of the lot:{choices}")
     return fitting[0]
 
 

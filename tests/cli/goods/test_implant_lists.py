@@ -1,6 +1,7 @@
 """Who is named for an implant, who sees it, and what its corrections leave behind."""
 
 import json
+import re
 
 import pytest
 
@@ -152,7 +153,7 @@ def test_whoever_recorded_an_implant_without_a_name_can_correct_it(tmp_path, dev
         theatre.command(f"implant {options}")
         assert counted() == 1
         by_lot = f"correct-implant S1 --patient {did(ROSA)} --not-used"
-        named = "H02" if "serial" in device else theatre.command(by_lot, 2)["error"]["hint"][:8]
+        named = "H02" if "serial" in device else theatre.command(by_lot, 2)["error"]["hint"].splitlines()[1].split()[0]
         theatre.command(f"correct-implant {named} --patient {did(ROSA)} --not-used")
         assert counted() == 0
 
@@ -183,7 +184,7 @@ def test_a_correction_by_lot_takes_no_entry_without_a_name_whether_or_not_her_ow
         assert await refusals(RITA) == await refusals(RUTH)
         error, code, _ = await refusals(ROSA)
 
-        assert f"{hers['entry'][:8]} of {hers['recorded']} names this patient" in error["hint"]
+        assert re.findall(r"(\w+)  recorded .*, for this patient", error["hint"]) == [hers["entry"][:8]]
         assert code == "request.invalid"
         moved = theatre.command(f"correct-implant {hers['entry'][:8]} --patient {did(ROSA)} --move-to {did(RITA)}")
         assert [each["status"] for each in moved["entries"]] == ["wrong-patient"]
