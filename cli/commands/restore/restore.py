@@ -23,6 +23,7 @@ from pyrage.x25519 import Identity
 
 from caretrace.client.errors import usage_error
 from caretrace.keys.private_file import write_private
+from caretrace.protocol.ids import IdKind
 from cli.command import CliCommand, CommandResult
 from cli.commands.backup import build_damage_report
 from cli.commands.restore.ownership import chown_home, find_service_owner, kept_for_service
@@ -156,7 +157,7 @@ def restore_from_backup(
     restored = _restore_home(backups, chosen, identities, place)
     if owner := find_service_owner(place):
         chown_home(place, owner)
-    return _describe_restored_home(folder, chosen, restored, place)
+    return _describe_restored_home(backups, chosen, restored, place)
 
 
 def _choose_newest(backups: BackupFolder) -> str:
@@ -165,7 +166,7 @@ def _choose_newest(backups: BackupFolder) -> str:
     return backups.newest()
 
 
-def _describe_restored_home(folder: Path, chosen: str, restored: RestoredHome, place: Home) -> CommandResult:
+def _describe_restored_home(backups: BackupFolder, chosen: str, restored: RestoredHome, place: Home) -> CommandResult:
     rekey = f"caretrace members rekey {format_home_option(place.path)} --key {restored.member}-organisation.key"
     next_steps = {"start": _start_command(place), "rekey": rekey}
     fields = {
@@ -184,8 +185,9 @@ def _describe_restored_home(folder: Path, chosen: str, restored: RestoredHome, p
         f"  {rekey}"
     )
     missing = restored.missing
-    if missing:
-        mend = f"caretrace vault verify --backup {shlex.quote(str(folder / 'vault'))} {format_home_option(place.path)}"
+    if missing.keys() - describe_missing_rows(backups, chosen):
+        vault = shlex.quote(str(backups.folder / "vault"))
+        mend = f"caretrace vault verify --backup {vault} {format_home_option(place.path)}"
         words += f"\nThen look for the missing records in the ciphertext of older backups: {mend}"
     return build_damage_report("The home is restored.", fields, missing | restored.missing_files, words)
 
@@ -297,7 +299,7 @@ def _recover(
         f"{_describe_unlisted_losses(begun.backup)}\n"
         f"The node has new keys, and is stopped. Start it, and make a backup: {start}"
     )
-    if lost:
+    if any(each.startswith(IdKind.RECORD.prefix) for each in lost):
         words = f"{SEND_AGAIN}\n{words}"
     return build_damage_report(
         "The node is restored, with new keys.",

@@ -7,6 +7,7 @@ import shutil
 import socket
 import stat
 from base64 import b64decode
+from contextlib import closing
 from pathlib import Path
 
 import pyrage
@@ -26,6 +27,7 @@ from tests.support.lying_node import flipped
 from tests.support.patience import pause
 from tests.support.program import answer_of, caretrace
 from tests.support.service_user_homes import SERVICE, home_of_service, not_of_service, only_for_root
+from tests.support.store_damage import damage_row, store_in
 
 SEALED = ("--passphrase-file", "secret")
 # A key of backups under that passphrase, with scrypt's work factor 10. A new key takes seconds to seal and to open.
@@ -95,6 +97,18 @@ def test_a_home_is_backed_up_verified_and_restored_by_three_commands(place: Path
     assert "names of staff" in restored.stdout
     assert read_restore_time(place / "other" / "own_log")
     assert (place / "other" / "config.toml").read_bytes() == (place / "north" / "config.toml").read_bytes()
+
+
+def test_a_restore_that_lacks_only_a_row_names_it_and_sends_nobody_looking_for_records(place: Path) -> None:
+    with closing(store_in(place / "north")) as store:
+        store.change({"test-01": b"an objection"})
+    damage_row(store.place, "test-01")
+    caretrace("backup", "create", "b", "--to", cheap_key(place), "--home", "north", folder=place)
+
+    restored = caretrace("restore", "b", "--key", "backup.key", *SEALED, "--home", "other", folder=place)
+
+    assert (restored.returncode, "objection" in restored.stdout) == (6, True)
+    assert "vault verify" not in restored.stdout
 
 
 @pytest.mark.parametrize("finishing", [("--organisation-key", "north-organisation.key"), ("--ledger",)], ids=" ".join)
