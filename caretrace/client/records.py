@@ -120,7 +120,7 @@ class NewRecord:
 
 def describe_duplicate(record: str) -> str:
     """Return the notice that a new record repeats an earlier one."""
-    return f"the chart now has this content twice: it is also {record}"
+    return f"the chart now has this content more than once: it is also {record}"
 
 
 def describe_copies(filed: FiledRecord) -> list[str]:
