@@ -15,6 +15,8 @@ the formats. One more route tells a clinician the recalls and implants of a pati
 * A correction that the officer has agreed to stays in the list until the record's new version arrives.
 * A declined correction is also refused on the ledger. Text there cannot be erased, so the reason goes there only if the
   request's text is there too.
+* ``record refuse-correction`` leaves the request open. The officer can then agree only once the record is corrected:
+  the ledger's refusal has ended the dispute, so no list would keep her promise.
 
 Example: a patient of north asks south, on north's pages, to correct a result. South's officer declines it. The ledger
 gets a refusal that only points to her messages, south announces the answer to north, and north fetches it for her.
@@ -442,6 +444,8 @@ class OfficerMessageRoutes:
             if found is None:
                 raise _problem("message.not_found", 404)
             new = answered(found)
+            if body.outcome == "agreed" and found.is_open and self._is_refused_on_ledger(found):
+                raise _problem("message.refused", 409)
             # The log comes first, so that no answer lacks its trace. The store comes last: if the transaction fails,
             # the request stays open, and the officer can answer again.
             await in_thread(self._note, "answer", officer, [patient])
@@ -449,6 +453,14 @@ class OfficerMessageRoutes:
                 await self._refuse_on_ledger(patient, new)
             await self._store.change(patient, lambda old: [*map(answered, old)])
         return await in_thread(self._shown, patient, new, reads_only=True)
+
+    def _is_refused_on_ledger(self, message: StoredMessage) -> bool:
+        """Tell whether a correction was refused after it was requested, and its record still has no new version."""
+        state = self._services.ledger.state
+        entry = CORRECTIONS.get(state, message.record) if message.kind == "correction" and message.record else None
+        if entry is None or entry.ended_ms is None:
+            return False
+        return entry.ended_ms >= message.time_ms and next_record_version(state, message.record) is None
 
     async def _refuse_on_ledger(self, patient: bytes, answered: StoredMessage) -> None:
         """Refuse a correction on the ledger.

@@ -19,7 +19,7 @@ from caretrace.protocol.consent import Exclude
 from caretrace.protocol.emergency import OpenEmergency, SealedWords
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.people import ChooseMember, Delegate
-from caretrace.protocol.record import RequestCorrection
+from caretrace.protocol.record import RefuseCorrection, RequestCorrection
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.transaction import decode_transaction
 from node.hospital.member.batching import run_both
@@ -300,6 +300,29 @@ async def test_an_officer_who_agrees_while_another_declines_is_told_that_it_is_a
     assert (declined.get("outcome"), agreed.get("code")) == ("declined", "message.ended")
     assert show_newest_correction_request(office.chain.kept.state, record).status == "refused"
     assert [each["outcome"] for each in await office.messages()] == ["declined"]
+
+
+async def test_after_a_refusal_on_the_ledger_an_officer_agrees_only_to_a_later_request_or_a_made_correction(
+    office: Office,
+) -> None:
+    record = await office.record()
+    key = office.north.custodian.encryption_key
+    first, second, later = (office.request("correction", to="north", record=IdKind.RECORD.id(record)) for _ in range(3))
+    complaint = office.request(to="north", record=IdKind.RECORD.id(record))
+    for body in (first, second, complaint):
+        await office.send(body)
+    words = (SealedWords(key, seal_words(key, "on the ledger", Words(office.chain_id, PIA.key, PIA.key))),)
+    office.chain.do("record.request_correction", RequestCorrection(record, words), [PIA])
+    assert office.chain.do("record.refuse_correction", RefuseCorrection(record, words), [service("north")]).code == "ok"
+    office.chain.time_ms += 60_000
+    await office.send(later)
+
+    assert (await office.answer(first)).get("code") == "message.refused"
+    assert (await office.answer(first, "declined"))["outcome"] == "declined"
+    assert [(await office.answer(body))["outcome"] for body in (later, complaint)] == ["agreed", "agreed"]
+    corrected = RecordMetadata(patient=PIA.key, categories=("note",), amends=record)
+    await office.north.uploads.upload(content_of(b"corrected"), corrected)
+    assert (await office.answer(second))["outcome"] == "agreed"
 
 
 async def test_an_accepted_correction_stays_in_the_inbox_and_marks_its_record(office: Office) -> None:
