@@ -13,6 +13,8 @@ SLEEP = re.compile(r"^[^\"']*\btime\.sleep\(")
 # A timeout of less than a second is meant to expire; one of less than a minute expires on a busy machine.
 SHORT_TIMEOUT = re.compile(r"(\btimeout=|\.settimeout\(|\bwithin_s=)([1-9]|[1-5]\d)(\.\d+)?[,)]")
 HTTP_CLIENT = re.compile(r"httpx\.(Client|AsyncClient|get|post|put|delete|request|stream)")
+# pytest-trio only uses a clock that is an argument of the test itself. With any other, the test waits in real time.
+IGNORED_CLOCK = re.compile(r"(usefixtures|def (?!test_)\w+)\(.*\b(autojump|mock)_clock\b")
 LONG_LIVED = re.compile(r"fixture\([^)]*scope=.(session|package)")
 ALLOWED = {
     "tests/architecture/test_no_stopwatches.py": "it names what it looks for",
@@ -27,6 +29,7 @@ ALLOWED = {
         pytest.param(WALL_CLOCK, "count work, or use trio.current_time() or taking_at_least", id="no stopwatch"),
         pytest.param(SLEEP, "wait for a condition with until; to act slowly, use pause", id="no sleep"),
         pytest.param(SHORT_TIMEOUT, "use PATIENCE_S", id="no short timeout"),
+        pytest.param(IGNORED_CLOCK, "make the clock an argument of the test", id="no ignored clock"),
     ],
 )
 def test_tests_use_the_wall_clock_only_through_tests_support_patience(pattern: re.Pattern[str], instead: str) -> None:

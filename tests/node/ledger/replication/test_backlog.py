@@ -91,13 +91,13 @@ class East:
 
 
 @pytest.fixture
-def east(tmp_path: Path, autojump_clock: MockClock) -> Iterator[East]:
+def east(tmp_path: Path) -> Iterator[East]:
     east = East(tmp_path)
     yield east
     east.story.ledger.ledger.close()
 
 
-async def test_a_primary_keeps_its_backlog_to_itself_until_blocks_stop(east: East) -> None:
+async def test_a_primary_keeps_its_backlog_to_itself_until_blocks_stop(east: East, autojump_clock: MockClock) -> None:
     async with east.running():
         waiting = await east.accept()
 
@@ -108,7 +108,9 @@ async def test_a_primary_keeps_its_backlog_to_itself_until_blocks_stop(east: Eas
     assert (during, east.spread) == ([], [("directly", waiting.envelope)])
 
 
-async def test_a_primary_that_is_replaced_sends_the_backlog_that_it_has_kept(east: East) -> None:
+async def test_a_primary_that_is_replaced_sends_the_backlog_that_it_has_kept(
+    east: East, autojump_clock: MockClock
+) -> None:
     async with east.running():
         waiting = await east.accept()
         await east.make_progress(2 * GOSSIP_EVERY_S + 1)
@@ -121,7 +123,7 @@ async def test_a_primary_that_is_replaced_sends_the_backlog_that_it_has_kept(eas
 
 @pytest.mark.parametrize(("unreachable", "how"), [("", "directly"), ("west", "by gossip"), ("north", "by gossip")])
 async def test_a_backlog_is_sent_once_and_gossiped_only_if_a_link_is_missing(
-    east: East, unreachable: str, how: str
+    east: East, unreachable: str, how: str, autojump_clock: MockClock
 ) -> None:
     east.primary = "north"
     east.unreachable = unreachable
@@ -135,7 +137,9 @@ async def test_a_backlog_is_sent_once_and_gossiped_only_if_a_link_is_missing(
     assert east.spread == [(how, waiting.envelope)]
 
 
-async def test_the_sweep_waits_while_the_oldest_transactions_leave_and_then_drops_the_expired(east: East) -> None:
+async def test_the_sweep_waits_while_the_oldest_transactions_leave_and_then_drops_the_expired(
+    east: East, autojump_clock: MockClock
+) -> None:
     async with east.running():
         first, second, stuck = [await east.accept() for _ in range(3)]
         await trio.sleep(SWEEP_EVERY_S)

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from caretrace.protocol.block import EngineName, VoteType
 from caretrace.protocol.codec import encode
@@ -66,7 +67,6 @@ class Surroundings:
         return QuorumHeightCheck(both, both, lambda: own, hint)
 
 
-@pytest.mark.usefixtures("autojump_clock")
 @pytest.mark.parametrize(
     ("reports", "validates", "is_confirmed"),
     [
@@ -84,7 +84,7 @@ class Surroundings:
     ],
 )
 async def test_a_height_is_confirmed_by_a_quorum_without_waiting_for_the_rest(
-    reports: dict[str, int | str], validates: bool, is_confirmed: bool
+    reports: dict[str, int | str], validates: bool, is_confirmed: bool, autojump_clock: MockClock
 ) -> None:
     around = Surroundings(reports)
     began = trio.current_time()
@@ -96,16 +96,18 @@ async def test_a_height_is_confirmed_by_a_quorum_without_waiting_for_the_rest(
     assert len(around.asked) == len(set(around.asked))
 
 
-@pytest.mark.usefixtures("autojump_clock")
-async def test_a_node_that_is_behind_fetches_the_claimed_blocks_and_is_then_confirmed() -> None:
+async def test_a_node_that_is_behind_fetches_the_claimed_blocks_and_is_then_confirmed(
+    autojump_clock: MockClock,
+) -> None:
     around = Surroundings({"east": 7, "south": 9})
 
     assert await around.check(hint=lambda _: around.commit_up_to(9)).confirm() == 9
     assert sorted(around.asked) == ["east", "south"]
 
 
-@pytest.mark.usefixtures("autojump_clock")
-async def test_a_node_that_has_voted_to_commit_a_block_counts_itself_only_once_it_has_that_block() -> None:
+async def test_a_node_that_has_voted_to_commit_a_block_counts_itself_only_once_it_has_that_block(
+    autojump_clock: MockClock,
+) -> None:
     around = Surroundings({"east": 7, "south": 7})
 
     assert await around.check(own=8).confirm() is None
@@ -113,8 +115,7 @@ async def test_a_node_that_has_voted_to_commit_a_block_counts_itself_only_once_i
     assert await around.check(own=8).confirm() == 8
 
 
-@pytest.mark.usefixtures("autojump_clock")
-async def test_many_requests_take_few_streams_of_a_silent_validator() -> None:
+async def test_many_requests_take_few_streams_of_a_silent_validator(autojump_clock: MockClock) -> None:
     around = Surroundings({"east": 7, "south": SILENT, "west": SILENT})
     check = around.check()
 
