@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from caretrace.protocol.genesis import Genesis
+from node.ledger.replication import history
 from tests.support.wired_nodes import WiredNode, make_genesis
 
 Make = Callable[..., WiredNode]
@@ -13,6 +14,12 @@ Make = Callable[..., WiredNode]
 @pytest.fixture
 def genesis(request: pytest.FixtureRequest) -> Genesis:
     return make_genesis(tree_depth=getattr(request, "param", 4))
+
+
+@pytest.fixture
+def quick_backfill(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A node first looks for old blocks before any peer has connected. This shortens the pause until it looks again."""
+    monkeypatch.setattr(history, "NOBODY_HAS_IT_S", 0.1)
 
 
 @pytest.fixture

@@ -57,6 +57,7 @@ async def test_a_validator_that_was_away_while_the_set_changed_finds_the_new_epo
         assert not nodes[0].may_vote
 
 
+@pytest.mark.usefixtures("quick_backfill")
 async def test_a_state_that_is_taken_brings_the_epochs_that_lead_to_it(genesis: Genesis, make: Make) -> None:
     *nodes, west = [make(name) for name in NAMES]
     async with running(*nodes):

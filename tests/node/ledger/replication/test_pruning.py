@@ -62,7 +62,7 @@ async def met(nodes: list[WiredNode]) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("chain")
+@pytest.mark.usefixtures("chain", "quick_backfill")
 async def test_what_is_old_goes_and_stays_gone_until_it_is_wanted_again(genesis: Genesis, make: Make) -> None:
     nodes = [make(name, history_days=30 if name == "west" else 0) for name in NAMES]
     west = nodes[-1]

@@ -219,6 +219,7 @@ async def test_damage_in_what_was_taken_lets_it_begin_anew_and_the_ledger_alone(
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("quick_backfill")
 async def test_a_wiped_node_takes_the_state_goes_on_with_the_others_and_gets_all_history_back(
     genesis: Genesis, make: Make, tmp_path: Path
 ) -> None:

@@ -182,7 +182,10 @@ async def test_a_node_passes_on_what_another_has_accepted_when_a_member_comes_ba
 
 
 @pytest.mark.slow
-async def test_a_member_that_could_not_take_a_transaction_yet_is_told_again(genesis: Genesis, make: Make) -> None:
+async def test_a_member_that_could_not_take_a_transaction_yet_is_told_again(
+    genesis: Genesis, make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(transaction_relay, "REPEAT_EVERY_S", 0.2)
     south = make("south")
     north = make("north", clock_ms=3_600_000)
     transaction = registration(genesis, 1)
