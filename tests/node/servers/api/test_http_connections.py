@@ -3,6 +3,7 @@ import socket
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+import pytest
 import trio
 import trio.testing
 from starlette.applications import Starlette
@@ -95,7 +96,8 @@ async def test_a_request_that_came_as_the_connection_had_idled_too_long_is_answe
     assert answered == heard
 
 
-async def test_who_connects_and_says_nothing_keeps_nobody_out(tmp_path: Path) -> None:
+async def test_who_connects_and_says_nothing_keeps_nobody_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("node.servers.api.server.GRACE_S", 0)  # A request still hangs at the end.
     path = tmp_path / "node.sock"
 
     async with served(APP, path, connections_max=2), await trio.open_unix_socket(path) as works:

@@ -101,7 +101,10 @@ async def test_an_answer_that_needs_no_body_does_not_wait_for_it_and_harms_no_co
 
 
 @pytest.mark.slow
-async def test_a_client_that_sends_without_end_gets_its_answer_and_is_cut_off(tmp_path: Path) -> None:
+async def test_a_client_that_sends_without_end_gets_its_answer_and_is_cut_off(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("node.servers.api.server.LINGER_S", 0.1)
     path = tmp_path / "n.sock"
     chunk = b"10000\r\n" + bytes(65_536) + b"\r\n"
 
@@ -129,7 +132,10 @@ async def test_too_many_header_fields_are_431(tmp_path: Path) -> None:
     assert answer.startswith(b"HTTP/1.1 431")
 
 
-async def test_one_request_too_many_at_once_is_429_and_places_come_free_again(tmp_path: Path) -> None:
+async def test_one_request_too_many_at_once_is_429_and_places_come_free_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("node.servers.api.server.GRACE_S", 0)  # Requests still hang at the end.
     path = tmp_path / "n.sock"
 
     async with served(bounded(requests_max=2), path), asking(path) as client, trio.open_nursery() as nursery:

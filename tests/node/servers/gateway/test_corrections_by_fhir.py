@@ -219,7 +219,7 @@ async def test_a_withdrawal_that_the_ledger_refuses_leaves_no_mark_on_the_record
     north: Hospital, patient: str, nodes: dict[str, MemberNode], chain: LiveChain, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(record_module, "COMMIT_S", 0)
-    monkeypatch.setattr(record_module, "_COMMIT_WAIT_S", 1)
+    monkeypatch.setattr(record_module, "_COMMIT_WAIT_S", 0.05)
     record = await store(north, patient, "final", 7.1)
     withdrawal = observation(patient, identifier=ORDER, status="entered-in-error")
     letter = RecordMetadata(patient=PIA.key, categories=("laboratory",), amends=parse_typed_id("r", record))

@@ -7,6 +7,7 @@ import httpx
 import msgspec
 import pytest
 import trio
+from trio.testing import MockClock
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import typed_id
@@ -286,7 +287,7 @@ async def test_a_purpose_that_the_token_does_not_name_and_a_condition_that_is_no
     assert [wrong(answer, 412, "fhir.not_enforced", "identifier=SYSTEM|VALUE") for answer in conditions] == [""] * 3
 
 
-async def test_a_node_that_is_gone_or_hangs_is_told_within_seconds(tmp_path: Path) -> None:
+async def test_a_node_that_is_gone_or_hangs_is_told_within_seconds(tmp_path: Path, autojump_clock: MockClock) -> None:
     started = trio.current_time()
     with pytest.raises(ProblemError) as gone:
         await ConnectionPool(tmp_path / "gone.sock").exchange("GET", "/who", {})

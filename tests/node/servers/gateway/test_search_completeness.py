@@ -133,7 +133,8 @@ async def test_letters_count_by_their_sections_and_scans_by_their_category(north
     assert await search(south, "AllergyIntolerance") == []
 
 
-async def test_no_warning_of_a_search_names_a_document_that_is_excluded(north, south, nodes, chain):
+async def test_no_warning_of_a_search_names_a_document_that_is_excluded(north, south, nodes, chain, monkeypatch):
+    monkeypatch.setattr("node.hospital.ehr.gaps.REREAD_S", 0.3)  # The first search waits in vain for the conversion.
     exclude(chain, categories=("document",))
     (document,) = await store(north, letter(cda(body=ALLERGIES).encode()) | {"subject": PATIENT})
     await store(north, {"resourceType": "Condition", "subject": PATIENT, "code": coded("1")})

@@ -412,7 +412,7 @@ async def test_what_is_sent_again_before_the_ledger_has_decided_is_added_once(
     north: Hospital, chain: LiveChain, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(record_module, "COMMIT_S", 0)
-    monkeypatch.setattr(record_module, "_COMMIT_WAIT_S", 1)
+    monkeypatch.setattr(record_module, "_COMMIT_WAIT_S", 0.05)
     patient = await north.create_patient("N-1")
     single = observation(patient)
     height = chain.kept.head.header.height
