@@ -39,7 +39,7 @@ from node.hospital.records.store.shared_records import document_name
 from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.entries import RECORDS, RecordEntry, is_member_or_successor
 from node.ledger.contracts.policy import RecordFacts
-from node.ledger.contracts.record_state import load_versions, merge_record_facts
+from node.ledger.contracts.record_state import load_versions, merge_record_facts, require_record
 
 ERASED = "record.erased"
 MISFILED = "record.misfiled"
@@ -84,7 +84,9 @@ class DerivedRestrictionReader:
         self._table = DerivationTable(data_keys)
         self._is_misfiled = cache(is_misfiled)
         self._converted = cache(self._table.find_original)
-        self._known = cache(OffLedgerRecordFactsReader(state, data_keys, member).known)
+        knowledge = OffLedgerRecordFactsReader(state, data_keys, member)
+        self._known = cache(knowledge.known)
+        self._labels_of = cache(knowledge.labels_of)
         self._relations = cache(ChartRelationStore(data_keys).relations)
         self._hides_facts = dict[bytes, bool]()
         self._not_genetic = dict[bytes, set[bytes]]()
@@ -130,8 +132,8 @@ class DerivedRestrictionReader:
             return with_imaging  # It has no excerpts that could tell.
         for name, record in row.records.items():
             if is_excerpt_name(name) and RECORDS.get(self._state, record):
-                text = self._known(load_versions(self._state, record)[-1])
-                if text and "imaging" in text.categories:
+                newest = load_versions(self._state, record)[-1]
+                if "imaging" in (self._known(newest) or self._labels_of(newest)).categories:
                     return with_imaging
         return facts
 
@@ -174,20 +176,20 @@ class DerivedRestrictionReader:
         linked = replace(facts, together=tuple(dict.fromkeys((*facts.together, *versions))))
         for each in filterfalse(self._frees_allergies, quoted):
             # The sender or a person has labelled all of that original.
-            if known := self._known(load_versions(self._state, each)[-1]):
-                linked = _add_labels(linked, known)
+            linked = _add_labels(linked, self._labels_of(load_versions(self._state, each)[-1]))
         is_redacted = kind == "AllergyIntolerance" and bool(self._table.allergy_behind(self._state, record))
         if kind == "AllergyIntolerance" and any(map(self._frees_allergies, kept)):
             return self._of_allergy(name, linked, kept)._replace(is_text=is_redacted)
         through = list[RecordFacts]()
         of_text = NO_LIMITS
         for original in kept or own:
-            if (known := self._known(original)) and (entry := RECORDS.get(self._state, original)):
+            # Without its pointer, an original's days are unknown, and an exclusion of some of them would not apply.
+            if (known := self._known(original)) and not known.is_partial:
                 widened = self._through_original(record, kind, linked, original, known)
                 if is_excerpt_name(name) and not is_gap_notice_name(name):
                     # It may repeat a fact that the patient has excluded or erased, and has the days of all facts.
                     # These are tuples, so the strictest wins: a refusal code, or else "for the patient only".
-                    of_text = max(of_text, self.limits_of(original, entry, known))
+                    of_text = max(of_text, self.limits_of(original, require_record(self._state, original), known))
                     together = tuple(dict.fromkeys((*widened.together, *known.together)))
                     widened = replace(widened, together=together, days=merge_record_facts((facts, known)).days)
                     widened = self._with_quoted_labels(widened, name, original)
@@ -229,8 +231,8 @@ class DerivedRestrictionReader:
         for first in filter(None, map(row.records.get, row.quoted.get(name, ()))):
             newest = load_versions(self._state, first)[-1]
             entry = RECORDS.get(self._state, newest)
-            if entry and entry.tags and (known := self._known(newest)):
-                excerpt = _add_labels(excerpt, known)
+            if entry and entry.tags:
+                excerpt = _add_labels(excerpt, self._labels_of(newest))
         return excerpt
 
     def _through_original(

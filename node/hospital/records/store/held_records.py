@@ -323,6 +323,13 @@ class OffLedgerRecordFactsReader:
             return None
         return replace(load_record_facts(self._state, record, entry), together=together, marks=marks, is_partial=True)
 
+    def labels_of(self, version: bytes) -> RecordFacts:
+        """Return the ledger's facts of a newest version, with all that its tags mean. That needs no pointer."""
+        entry = RECORDS.get(self._state, version)
+        assert entry is not None, "the caller has found the record"
+        meaning = self._label_facts(entry.patient, (version,), entry.tags)
+        return replace(load_record_facts(self._state, version, entry), **meaning._asdict())
+
     def _has_copy(self, record: bytes, entry: RecordEntry) -> bool:
         holders = load_holders(self._state, record, entry)
         return bool(holder_entries_of(self._state, holders, self._member)) and self._data_keys.has(record)
@@ -354,10 +361,7 @@ class OffLedgerRecordFactsReader:
                 continue
             known.append(_known_of_correction(state, data_keys, version, correction))
             tags |= dict.fromkeys(correction.tags)
-        stated = (kinds.labels for version in (record, *later) if (kinds := KINDS.get(state, version)))
-        labels = tuple(dict.fromkeys(label for labels in stated for label in labels))
-        key = self._label_key(entry.patient) if tags else None
-        meaning = self._interpret_tags(tuple(tags), key, labels)
+        meaning = self._label_facts(entry.patient, (record, *later), tuple(tags))
         linked = self._links(entry.patient).together(state, record)
         doubtful = tuple(self.lost_exclusions(entry.patient).together(record, linked).difference(linked))
         return replace(
@@ -368,6 +372,11 @@ class OffLedgerRecordFactsReader:
             suspected=meaning.suspected,
             marks=meaning.marks,
         )
+
+    def _label_facts(self, patient: bytes, versions: Iterable[bytes], tags: tuple[bytes, ...]) -> "_LabelFacts":
+        stated = (kinds.labels for version in versions if (kinds := KINDS.get(self._state, version)))
+        labels = tuple(dict.fromkeys(label for labels in stated for label in labels))
+        return self._interpret_tags(tags, self._label_key(patient) if tags else None, labels)
 
 
 class _LabelFacts(NamedTuple):

@@ -79,6 +79,8 @@ def facts_to_permit(version, *facts):
         "the table has lost its row": ([stored(RESULT, role=ConversionRoleFlags.DERIVED)], DAMAGED),
         "the ledger lacks its original": ([derived(of=(LOST,))], DAMAGED),
         "the pointer of its original cannot be read": ([original(**UNREADABLE), derived()], DAMAGED),
+        "only its links are known": ([original(**UNREADABLE), derived(), linked(LETTER, RESULT)], DAMAGED),
+        "another original is readable": ([original(**UNREADABLE), original(SECOND_LETTER), derived(of=BOTH)], OPEN),
         "another hospital is its custodian": ([original(), derived(custodian="south"), misfiled(LETTER)], OPEN),
         "a predecessor was": (
             [on_ledger(merged("west", into="north")), original(), derived(custodian="west"), misfiled(LETTER)],
@@ -286,6 +288,11 @@ def test_a_fact_of_two_originals_may_be_read_through_either(facts, labelled):
             True,
         ),
         "its row is lost": ([], True),
+        "its pointer cannot be read": ([stored(CORRECTION, corrects=SECOND_LETTER, **PRIVATE, **UNREADABLE)], True),
+        "another hospital has corrected it": (
+            [stored(CORRECTION, corrects=SECOND_LETTER, custodian="south", **PRIVATE)],
+            True,
+        ),
     },
 )
 def test_a_record_takes_the_labels_of_a_quoted_original_unless_they_are_guessed(facts, is_labelled):
@@ -348,6 +355,11 @@ X_RAY_TEXT = derived(EXCERPT, EXCERPT_NAME, "document", "imaging")
             [unconverted(), conversion(**WITH_EXCERPT), derived(EXCERPT, EXCERPT_NAME, **UNREADABLE)],
             [],
             [],
+        ),
+        "only the ledger says that it names one": (
+            [unconverted(), conversion(**WITH_EXCERPT), derived(EXCERPT, EXCERPT_NAME, "imaging", **UNREADABLE)],
+            ["imaging"],
+            ["imaging"],
         ),
         "a record that is no excerpt does": (
             [unconverted(), conversion(records={"Observation/1": RESULT}), stored(RESULT, "imaging")],
@@ -416,7 +428,7 @@ REPEATING = {"records": {"Observation/1": RESULT}, "quoted": {EXCERPT_NAME: ["Ob
         "it has none": ([conversion(**REPEATING), derived()], False),
         "the excerpt does not repeat it": ([conversion(records=REPEATING["records"]), derived(**PRIVATE)], False),
         "the ledger lacks it": ([conversion(**REPEATING)], False),
-        "its pointer cannot be read": ([conversion(**REPEATING), derived(**UNREADABLE, **PRIVATE)], False),
+        "its pointer cannot be read": ([conversion(**REPEATING), derived(**UNREADABLE, **PRIVATE)], True),
         "the original's row is lost": ([derived(**PRIVATE)], False),
     },
 )
