@@ -114,7 +114,7 @@ class _FactContext:
         may_continue_at_home: it is a prescription in HL7 v2 that does not say where it is taken.
         is_status_change: it repeats a prescription to stop, hold or release it, and has the date of that event.
         amended_key: it begins with an addendum, and would have this key otherwise.
-        former_key: its key in earlier releases, if that was another. Other facts may have had the same one.
+        former_key: its key in earlier releases, if facts that now have different keys may have shared it.
         also_sent: its further texts. They stand apart, because they make it neither another fact nor a dispute.
     """
 

@@ -330,7 +330,7 @@ def _map_procedure(segment: Hl7Segment, visit: str) -> ClinicalFact:
         "note": build_notes((time.note, *segment.comments)),
     }
     fact = _fact(resource, (visit, _identify_concept(code), time.key), is_deleted=segment.code(20) == "D")
-    if fact.key and _identify_concept(code) != concept_key(code):
+    if fact.key and _FREE_TEXT_CODE.fullmatch(concept_key(code)):
         fact.former_key = (visit, concept_key(code), time.key)
     return fact
 

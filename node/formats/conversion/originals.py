@@ -254,8 +254,18 @@ def assign_fact_ids(conversion: Conversion, scope: str) -> Iterator[tuple[Clinic
 
 
 def former_names_of(conversion: Conversion, scope: str) -> dict[ClinicalFact, str]:
-    """Return the ``Type/id`` that earlier releases gave those facts whose key has changed since."""
-    facts = [each for each in conversion.facts if each.former_key]
+    """Return the ``Type/id`` that earlier releases gave the facts with a ``former_key`` in this conversion."""
+    return _name_by_former_keys(conversion, [each for each in conversion.facts if each.former_key], scope)
+
+
+def possible_former_names(fact: ClinicalFact, conversion: Conversion, scope: str) -> list[str]:
+    """Return the names that earlier releases gave a fact in any message: beside another of its key, and alone."""
+    if not fact.former_key:
+        return []
+    return [_name_by_former_keys(conversion, facts, scope)[fact] for facts in ([fact, replace(fact)], [fact])]
+
+
+def _name_by_former_keys(conversion: Conversion, facts: list[ClinicalFact], scope: str) -> dict[ClinicalFact, str]:
     as_before = replace(conversion, facts=[replace(each, key=each.former_key) for each in facts], gaps=[])
     former_ids = (former_id for _, former_id in assign_fact_ids(as_before, scope))
     return {fact: f"{fact.type}/{former_id}" for fact, former_id in zip(facts, former_ids, strict=True)}

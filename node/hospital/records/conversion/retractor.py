@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from node.formats.conversion.facts import Conversion
-from node.formats.conversion.originals import convert_cda_or_hl7v2, former_names_of
+from node.formats.conversion.originals import convert_cda_or_hl7v2, possible_former_names
 from node.formats.conversion.retractions import Retraction, find_retractions, name_facts
 from node.hospital.member.threads import in_thread
 from node.hospital.records.conversion.converter import RecordConverter
@@ -78,8 +78,8 @@ class FactRetractor:
 
     def _find_candidates(self, withheld: Conversion, scope: str) -> Iterator[bytes]:
         """Yield the versions of the originals that state one of a message's facts or orders."""
-        names = (*name_facts(withheld, scope), *former_names_of(withheld, scope).values())
-        yield from filter(None, map(self._original_of, names))
+        for name, fact in name_facts(withheld, scope).items():
+            yield from filter(None, map(self._original_of, (name, *possible_former_names(fact, withheld, scope))))
         events = [digest_order_numbers(each, digest_sender(withheld, scope)) for each in withheld.order_events()]
         for number in {number for each in events for number in (each.placer, each.filler) if number}:
             if history := self._table.find_history(ORDER_HISTORY + number):
@@ -107,11 +107,8 @@ class FactRetractor:
         held = self._components.held
         content = b"".join(held.content(version, require_record(self._components.ledger.state, version)))
         for stored in convert_cda_or_hl7v2(content, held.conversion_settings):
-            former = former_names_of(stored, scope)
-            former_names = {name: former[fact] for name, fact in name_facts(stored, scope).items() if fact in former}
+            facts = name_facts(stored, scope)
             for each in find_retractions(stored, withheld, scope):
-                original = self._original_of(each.fact)
-                if original is None and each.fact in former_names:
-                    original = self._original_of(former_names[each.fact])
-                if original == version:
+                names = (each.fact, *possible_former_names(facts[each.fact], stored, scope))
+                if next(filter(None, map(self._original_of, names)), None) == version:
                     yield each

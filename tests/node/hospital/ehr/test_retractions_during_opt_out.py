@@ -1,5 +1,6 @@
 """An opt-out stops additions, but what the sender takes back meanwhile is not served afterwards."""
 
+import re
 from functools import partial
 
 import pytest
@@ -179,24 +180,31 @@ async def test_the_deletion_of_a_procedure_without_text_leaves_one_with_the_same
 
 @pytest.mark.slow
 async def test_a_free_text_procedure_of_an_earlier_release_is_retracted_and_stays_so(tmp_path, monkeypatch):
-    stored = (procedure("Biopsy", 26), procedure("Stent", 27), procedure("Graft", 28))
+    # Those of one day had one key, and so were named by their contents.
+    stored = [procedure(text, day) for day in (23, 24, 25) for text in ("", f"Drain {day}")]
+    stored += (procedure("Biopsy", 26), procedure("Stent", 27), procedure("Graft", 28))
+    deleted_at_once = (procedure("", 23, "D"), procedure("Drain 23", 23, "D"))
     async with converting_town(tmp_path, **FEED) as town, town.reading_at_north():
         town.town.vote_for_treatments()
         with monkeypatch.context() as earlier_release:
-            earlier_release.setattr(hl7_messages, "_identify_concept", hl7_messages.concept_key)
+            earlier_release.setattr(hl7_messages, "_FREE_TEXT_CODE", re.compile("no code"))
             await send(town, [early("ADT^A01", STAY, *stored)])
             await set_opt_out(town, is_withdrawn=False)
-            await send(town, [late("ADT^A08", STAY, procedure("Biopsy", 26, "D"))])
+            await send(town, [late("ADT^A08", STAY, procedure("Biopsy", 26, "D"), *deleted_at_once)])
         chart = await town.north.ehr.index.chart_of(MRN)
 
         await send(town, [late("ADT^A08", STAY, procedure("Stent", 27, "D"), procedure("Suture", 28, "D"))])
+        await send(town, [late("ADT^A08", STAY, procedure("", 24, "D"), procedure("Drain 25", 25, "D"))])
         await set_opt_out(town, is_withdrawn=True)
         await send(town, [late("ADT^A01", STAY.replace("V0", "V1"))])
+        await send(town, [late("ADT^A08", STAY, procedure("Graft", 28), procedure("", 28))])
         for version in [*iter_chart_versions(town.chain.kept.state, chart)]:
             await RecordConverter(town.north.ingest_components).convert(version, again=True)
 
         found, _ = await town.resources("Procedure", chart)
-        assert [each["code"]["text"] for each in found if each["status"] != "entered-in-error"] == ["Graft"]
+        current = [each for each in found if each["status"] != "entered-in-error"]
+        days_and_texts = sorted((each["performedDateTime"][-2:], each["code"]["text"]) for each in current)
+        assert days_and_texts == [("24", "Drain 24"), ("25", "99999"), ("28", "99999"), ("28", "Graft")]
 
 
 @pytest.mark.slow

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 from node.formats.analysis.identity_keys import DeduplicationKeys, deduplication_keys_of
 from node.formats.conversion.facts import ClinicalFact, Conversion
-from node.formats.conversion.originals import assign_fact_ids, former_names_of
+from node.formats.conversion.originals import assign_fact_ids, former_names_of, possible_former_names
 from node.hospital.records.conversion.plan import digest_sender
 from node.hospital.records.conversion.planning.deliveries import build_delivery
 from node.hospital.records.conversion.planning.workspace import PlanningWorkspace
@@ -32,11 +32,18 @@ def _find_former_names(
     """Return the names under which an earlier release has stored some facts. Their words must be the same."""
     chart = workspace.chart
     found = dict[ClinicalFact, str]()
+    # A procedure without text still has the name that those with a text had.
+    taken = {*names.values()}
     for fact, name in former_names_of(conversion, scope).items():
-        record = "" if chart.named(names[fact]) else chart.named(name)
-        stored = chart.document(record) if record else None
-        if stored and stored.described.words & {*map(chart.digest, deduplication_keys_of(fact.resource).words)}:
-            found[fact] = name
+        if chart.named(names[fact]):
+            continue
+        words = {*map(chart.digest, deduplication_keys_of(fact.resource).words)}
+        for each in (name, *possible_former_names(fact, conversion, scope)):
+            stored = chart.document(record) if (record := chart.named(each)) else None
+            if stored and stored.described.words & words and each not in taken:
+                found[fact] = each
+                taken.add(each)
+                break
     return found
 
 
