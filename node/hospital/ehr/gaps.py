@@ -35,7 +35,7 @@ from node.hospital.ehr.gap_messages import (
     SyncCoverageQuery,
     to_record_gap,
 )
-from node.hospital.ehr.sync_triggers import may_add_records
+from node.hospital.ehr.sync_triggers import may_add_records, types_in_categories
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.member.hooks import RequiredHook
@@ -44,6 +44,7 @@ from node.hospital.member.priorities import Priority
 from node.hospital.member.threads import in_thread
 from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.records.conversion.pending_allergies import PendingAllergies
+from node.hospital.records.store.scrubbing import VaultScrubber
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.table_rules import NO_NAMES, ONLY, SINGLE, Drop
@@ -57,10 +58,11 @@ from node.ledger.contracts.entries import (
     is_member_or_successor,
     latest_successor_or_self,
 )
-from node.ledger.contracts.record_state import require_record
+from node.ledger.contracts.record_state import load_record_facts, require_record
 from node.ledger.contracts.signers import DELEGATES, active_members_or_successors, may_read_as_patient_or_delegate
 from node.ledger.network.peers import NO_SUCH_SERVICE
 from node.ledger.views.rendering import format_time_ms
+from node.summary_definition import CHART_TYPES
 
 REQUEST_TIMEOUT_S = 2.0
 """A clinician waits for this."""
@@ -165,11 +167,13 @@ class ChartGapExchange:
         data_keys: DataKeyStore,
         relations: ChartRelationStore,
         allergies: PendingAllergies,
+        scrubber: VaultScrubber,
     ) -> None:
         self._context = context
         self._data_keys = data_keys
         self._relations = relations
         self._allergies = allergies
+        self._scrubber = scrubber
         self.has_mrn_system = False
         self.has_feed = False
         self._sources: set[str] | None = None
@@ -258,10 +262,23 @@ class ChartGapExchange:
     async def _own_coverage(self, patient: bytes, query: SyncCoverageQuery) -> ChartSyncCoverage | None:
         try:
             found = await self.own(patient, query) if await self._may_have_gaps(patient) else None
-            return await self._with_pending_allergies(found, patient, query)
+            found = await self._with_pending_allergies(found, patient, query)
+            return await self._with_unconfirmed_returns(found, patient)
         except VaultError as error:
             log.error("cannot determine the gaps in a patient's chart: %s", error)
             return _UNREACHABLE
+
+    async def _with_unconfirmed_returns(
+        self, found: ChartSyncCoverage | None, patient: bytes
+    ) -> ChartSyncCoverage | None:
+        """The gap is the same for all readers, and its types follow from the ledger. So it reveals no exclusion."""
+        if not (lost := await self._scrubber.unconfirmed_returns(patient)):
+            return found
+        state = self._context.state
+        facts = (load_record_facts(state, each, require_record(state, each)) for each in lost)
+        kinds = types_in_categories({name for each in facts for name in each.categories}, CHART_TYPES)
+        found = found or ChartSyncCoverage()
+        return replace(found, lacks=(*found.lacks, CoverageGap("lost", tuple(kinds))))
 
     async def _with_pending_allergies(
         self, found: ChartSyncCoverage | None, patient: bytes, query: SyncCoverageQuery

@@ -101,6 +101,7 @@ class VaultScrubber(Worker[bytes]):
         self._newest: deque[bytes] = deque(maxlen=NEWEST)
         self._has_looked_back = False
         self.closed_in_doubt: list[bytes] = []
+        self._missing_by_patient: dict[bytes, list[bytes]] = {}
         self.on_missing: Callable[..., None] = lambda *_records: None
         self._announced = {*self.missing}
 
@@ -108,6 +109,13 @@ class VaultScrubber(Worker[bytes]):
         """Count a record as missing at once. Any thread may call this."""
         if self._is_expected(record) and not self._held.has_returned(record):
             self.missing[record] = None
+
+    async def unconfirmed_returns(self, patient: bytes) -> list[bytes]:
+        """Return a chart's missing versions that a lookalike has replaced, so that no failed read shows their loss."""
+        missing = [each for each in self._missing_by_patient.get(patient, ()) if each in self.missing]
+        if not missing:
+            return []
+        return await in_thread(lambda: [*filter(self._held.may_have_returned, missing)], reads_only=True)
 
     def on_findings(self, findings: IntegrityReport) -> None:
         """Take the result of ``vault verify``, which has read everything, and write the list in the caller's thread."""
@@ -145,12 +153,19 @@ class VaultScrubber(Worker[bytes]):
         missing = {*tuple(self.missing)}
         self.on_missing(*sorted(missing - self._announced))
         self._announced = missing
+        self._missing_by_patient = await in_thread(self._by_patient, missing, reads_only=True)
         self.closed_in_doubt = await in_thread(self._find_closed, reads_only=True)
         return ()
 
+    def _by_patient(self, records: Iterable[bytes]) -> dict[bytes, list[bytes]]:
+        found = dict[bytes, list[bytes]]()
+        for record in records:
+            if entry := RECORDS.get(self._context.state, record):
+                found.setdefault(entry.patient, []).append(record)
+        return found
+
     def _find_closed(self) -> list[bytes]:
-        entries = (RECORDS.get(self._context.state, record) for record in (*self.missing, *self._lost))
-        patients = {entry.patient for entry in entries if entry}
+        patients = {*self._missing_by_patient, *self._by_patient(self._lost)}
         knowledge = self._held.knowledge()
         return sorted(patient for patient in patients if knowledge.lost_exclusions(patient).blocks_others)
 

@@ -209,17 +209,24 @@ async def test_a_lost_file_that_is_added_again_fills_its_record_once(play: Play,
 
 
 async def test_a_loss_that_only_an_equal_length_would_end_is_reported_until_a_person_confirms(play: Play) -> None:
+    async def gaps() -> list[tuple[str, bool, bool]]:
+        await play.node.scrubber.step()
+        found, _ = await play.node.chart_gaps.find(play.patients["ada"].key)
+        return [(each.cause, each.concerns("DocumentReference"), each.concerns("AllergyIntolerance")) for each in found]
+
     with lost_afterwards(play):
         lost = (await add(play, b"Benign."))["record"]
+    assert await gaps() == []  # The failed read reports it.
 
     await add(play, b"Cancer.")
 
-    await play.node.scrubber.step()
+    assert await gaps() == [("lost", True, False)]
     assert [*play.node.scrubber.missing] == [parse_typed_id("r", lost)]
     (named,) = (await play.type("vault", "verify", exit_code=6))["damaged"]
     assert (named["record"], "cannot compare" in named["why"]) == (lost, True)
     (play.node.folder / "lost-records.txt").write_text(lost)
     assert (await play.type("vault", "verify"))["ok"]
+    assert await gaps() == []
 
 
 @pytest.mark.parametrize("flags", [(), ("--no-wait",)])
