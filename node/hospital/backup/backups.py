@@ -586,7 +586,7 @@ def restore_home(
         # The node's migration then makes rows of the small ones, and moves the others into subfolders.
         missing = _fill_vault(Vault(PrivateFolder(home.resolve(config.vault))), backups.vault, content, progress)
     if content.store:
-        lost = restore_store(backups, content.store, identities, place) | describe_missing_rows(backups, name)
+        lost = restore_store(backups, content.store, identities, place, describe_missing_rows(backups, name))
         # Release 0.5.0 must take the folder for a missing disk, even before this release has run here.
         (place.keys / MARKER).unlink(missing_ok=True)
         mount_guards(home, config)["datakeys"].claim()
@@ -606,7 +606,7 @@ def restore_home(
 def describe_missing_rows(backups: BackupFolder, name: str, advice: str = _AFTER_RESTORE) -> dict[str, str]:
     """Return the rows that were damaged when a set was made, each with what to do.
 
-    The node refused whatever needed such a row. A store from this set cannot, because nothing tells the row's name.
+    The node refused whatever needed such a row. A restored store that lacks it cannot, because nothing tells its name.
     """
     why = _LOST_ROW.format(member=backups.outline(name).member, advice=advice)
     try:
@@ -766,8 +766,8 @@ def adopt_predecessor_backup(
             path.unlink()
         lost = _fill_vault(vault, backups.vault, content, progress)
         if content.store:
-            missing |= restore_store(backups, content.store, identities, StorePaths.unpacked_in(unpacked.path))
-        missing |= describe_missing_rows(backups, name, _BEFORE_ADOPTION)
+            rows = describe_missing_rows(backups, name, _BEFORE_ADOPTION)
+            missing |= restore_store(backups, content.store, identities, StorePaths.unpacked_in(unpacked.path), rows)
         for secret in secrets:
             if not (path := home.retired_key_file(public_key("encryption", secret))).exists():
                 create_key_file(path, "retired", {"encryption": secret}, own_passphrase)

@@ -354,11 +354,16 @@ def remove_unneeded_store_files(backups: BackupFolder, sets: Sequence[BackupSetO
 
 
 def restore_store(
-    backups: BackupFolder, copy: StoreCopyManifest, identities: Sequence[x25519.Identity], paths: StorePaths
+    backups: BackupFolder,
+    copy: StoreCopyManifest,
+    identities: Sequence[x25519.Identity],
+    paths: StorePaths,
+    missing_rows: Mapping[str, str] | None = None,
 ) -> dict[str, str]:
     """Make a store from a copy, in place of what an interrupted call has left. Return the damaged files of the backup.
 
-    Everything that is not damaged is restored.
+    Everything that is not damaged is restored. ``missing_rows`` were damaged when the copy was made. Those that no
+    other set has either are returned too, with their texts.
 
     Raises:
         VaultFullError, VaultUnreachableError: a disk is full or failed.
@@ -396,14 +401,39 @@ def restore_store(
                 with rows:
                     found = _live_rows(keys, read(backups.rows_folder / segment.sha256), bad)
                     rows.executemany("INSERT OR IGNORE INTO items VALUES (?, ?, ?)", found)
+            still_missing = _recover_rows(rows, keys, backups, missing_rows or {})
             try:
                 rows.executescript(SCHEMA.tables)
             except sqlite3.IntegrityError:
                 _drop_doubles(rows, keys, bad)
-            if not bad:
+            # A backup that continued this set would lack the recovered rows.
+            if not (bad or missing_rows):
                 _record_set(rows, copy)
             bind_database_to_key_file(rows, keys)
-    return bad
+    return bad | still_missing
+
+
+def _recover_rows(
+    rows: sqlite3.Connection, keys: RowKeyFile, backups: BackupFolder, missing_rows: Mapping[str, str]
+) -> dict[str, str]:
+    """Take rows from the segments of any set, and return those that none has.
+
+    Rows never change, and only the right one decrypts with this set's key. So no outdated or erased row returns.
+    """
+    missing = {**missing_rows}
+    for path in backups.rows_folder.glob("[0-9a-f]" * 64):
+        if not missing:
+            break
+        try:
+            segment = path.read_bytes()
+        except OSError:
+            continue  # Its set has just expired, or cannot be read. The rows are then named as missing.
+        wanted = pack_rows(row for row in unpack_rows(segment) if f"row {row[0]}" in missing)
+        with rows:
+            for row in _live_rows(keys, wanted, bad={}):
+                rows.execute("INSERT OR IGNORE INTO items VALUES (?, ?, ?)", row)
+                missing.pop(f"row {row[0]}", None)
+    return missing
 
 
 def _drop_doubles(rows: sqlite3.Connection, keys: RowKeyFile, bad: dict[str, str]) -> None:

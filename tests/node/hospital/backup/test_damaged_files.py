@@ -11,10 +11,11 @@ from caretrace.keys.keyfile import create_key_file, new_secrets
 from caretrace.protocol.ids import IdKind
 from node.hospital.backup.backups import restore_file
 from node.hospital.backup.sets import BackupError
-from node.hospital.backup.store_copy import _Rows
+from node.hospital.backup.store_copy import _Rows, back_up_custody_store, restore_store
 from node.hospital.records.store.erasure import destroy_record
 from node.hospital.vault.inventory import LOST_RECORDS, MISSING_RECORDS, FileInventory
 from node.hospital.vault.rows import KEY_BYTES, NAMES_KEY, encrypt_row
+from node.hospital.vault.store_repair import rebuild_database
 from node.settings.home import Home, load_config
 from storage.sqlite import FileSchema
 from tests.support.backup_home import Hospital
@@ -184,6 +185,24 @@ def test_a_check_and_a_restore_name_the_damaged_row_that_a_backup_lacks(north: H
     (north.backups.folder / "sets" / f"{name}.rows").write_text("{")
     (unreadable,) = north.restore(name, Home(tmp_path / "third")).missing
     assert f"{name}.rows" in unreadable
+
+
+def test_a_restore_takes_a_damaged_row_from_an_earlier_set_but_no_erased_one(north: Hospital, tmp_path: Path) -> None:
+    north.store.change({"test-01": b"an objection", "test-02": b"a name"})
+    north.back_up()
+    north.store.change({"test-02": None})
+    damage_row(north.store.place, "test-01")
+    north.store.close()
+    rebuild_database(north.store.place)  # The next backup copies all rows again.
+
+    restored = north.restore(north.back_up(1).name, Home(tmp_path / "other"))
+
+    with closing(store_in(tmp_path / "other")) as store:
+        assert (store.get("test-01"), store.get("test-02"), restored.missing) == (b"an objection", None, {})
+    copy = back_up_custody_store(store.place, north.backups, [north.identity.to_public()]).copy
+    restore_store(north.backups, copy, [north.identity], store_in(tmp_path / "third").place)
+    with closing(store_in(tmp_path / "third")) as store:
+        assert store.get("test-01") == b"an objection"
 
 
 def test_a_backup_names_a_new_row_that_its_page_does_not_list(north: Hospital) -> None:
