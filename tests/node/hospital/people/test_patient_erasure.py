@@ -381,7 +381,10 @@ async def test_a_forget_that_was_interrupted_or_takes_long_is_finished_in_the_ba
 
 
 @pytest.mark.slow
-async def test_a_member_can_neither_invent_nor_read_the_tombstones_of_another(town: Town) -> None:
+async def test_a_member_can_neither_invent_nor_read_the_tombstones_of_another(
+    town: Town, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("node.hospital.member.context.LEDGER_LAG_S", 0)  # No block will make east a successor.
     await town.fill()
     await town.south.patient_erasure.forget("names", PIA.key, [NUMBER])
     (invented,) = TombstoneFile(town.south.folder).of("south")

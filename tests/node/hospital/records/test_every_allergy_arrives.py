@@ -125,7 +125,8 @@ async def test_a_reader_gets_each_allergy_or_its_stand_in_and_no_private_word(
 async def test_an_unfinished_conversion_is_the_same_gap_for_every_reader(north, south, form, private_at):
     north.start(discovery_partners=("south",))
     south.start(discovery_partners=("north",))
-    with patch.object(gaps, "REREAD_S", 0), patch.object(RecordConverter, "convert", side_effect=BUSY):
+    without_waiting = patch.multiple(gaps, REREAD_S=0, CONVERSION_WAIT_S=0)
+    with without_waiting, patch.object(RecordConverter, "convert", side_effect=BUSY):
         await admit_with_allergies(north, south, form, private_at)
         assert "source.copying" in await south.see("901")
         assert "source.copying" not in await south.see("901", "Condition")

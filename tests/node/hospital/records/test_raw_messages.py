@@ -90,8 +90,10 @@ async def test_a_message_is_a_gap_until_it_is_converted(town):
     assert await refusal_of(town, original) == (403, "record.not_converted")
 
 
-async def test_a_gap_names_a_message_only_to_those_who_can_open_it(town):
+async def test_a_gap_names_a_message_only_to_those_who_can_open_it(town, monkeypatch):
     town.stop()
+    monkeypatch.setattr("node.hospital.ehr.gaps.REREAD_S", 0)  # No conversion will come.
+    monkeypatch.setattr("node.hospital.ehr.gaps.CONVERSION_WAIT_S", 0)
     message = IdKind.RECORD.id(await town.ingest(MESSAGE))
     document = IdKind.RECORD.id(await town.ingest(ccd(("48765-2", cda_allergy("Latex")))))
     patient = {"identifier": f"{URI_SYSTEM}|{encode_did(PIA.key)}"}

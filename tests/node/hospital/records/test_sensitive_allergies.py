@@ -318,7 +318,7 @@ async def test_a_stand_in_that_its_hospital_may_not_add_is_a_gap_for_every_reade
     assert await gaps() == ["source.refused"]
 
     town.chain.grant(guest, adding, "south")
-    with patch("node.hospital.ehr.gaps.REREAD_S", 0):
+    with patch.multiple("node.hospital.ehr.gaps", REREAD_S=0, CONVERSION_WAIT_S=0):
         assert await gaps() == ["source.copying"]
     await town.start_workers()
     assert await town.search(ALLERGY, guest.key) == [UNNAMED_SUBSTANCE]

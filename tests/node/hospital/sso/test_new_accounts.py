@@ -220,16 +220,17 @@ async def test_a_read_waits_for_the_link_and_an_emergency_does_not(ward, monkeyp
     again = ward.as_("ito", sub="again")
     wanted = {"patient": encode_did(PAT.key), "reason": "OVRER", "words": "found unconscious"}
     waiting = []
+    test_has_ended = trio.Event()
 
-    async def never(_sent):
+    async def until_the_end(_sent):
         waiting.append(True)
-        await trio.sleep_forever()
+        await test_has_ended.wait()
 
     async with ward.client() as client, trio.open_nursery() as nursery:
         await ward.begin(client)
         held = ward.hold_links(monkeypatch)
         monkeypatch.setattr(recognition, "PATIENCE_S", 10**6)
-        monkeypatch.setattr(ward.south.staff_links, "wait", never)
+        monkeypatch.setattr(ward.south.staff_links, "wait", until_the_end)
         nursery.start_soon(permits_for, client, again, ward.of_pia)
         await until(lambda: waiting)
 
@@ -237,7 +238,7 @@ async def test_a_read_waits_for_the_link_and_an_emergency_does_not(ward, monkeyp
         found = await permits_for(client, again, ward.of_pat)
 
         assert (opened.status_code, len(found.permits), len(held), len(waiting)) == (201, 1, 2, 1)
-        nursery.cancel_scope.cancel()
+        test_has_ended.set()
 
 
 async def test_a_placeholder_that_everybody_has_as_fhir_user_locks_nobody_out_of_logging_in(ward):

@@ -21,6 +21,7 @@ from node.hospital.access_log.login_journal import find_login_proof
 from node.hospital.member.batching import run_both, run_concurrently
 from node.hospital.member.transaction_outbox import TransactionOutbox
 from node.hospital.sso import users
+from node.hospital.sso.confirmations import ReadConfirmationBatcher
 from node.hospital.sso.schemas import (
     CONFIGURATION,
     CONTENT,
@@ -636,6 +637,7 @@ async def test_a_read_is_confirmed_once_after_a_restart(
     chain.is_holding = False
     chain.time_ms += 3_600_000
     monkeypatch.setattr(TransactionOutbox, "retry_s", 0.01)
+    monkeypatch.setattr(ReadConfirmationBatcher, "gather_s", 0)
     (stored,) = hospital.folder.glob("logins/owed/*")
 
     async with hospital.client():
