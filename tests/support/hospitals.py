@@ -2,7 +2,9 @@
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -13,6 +15,7 @@ from caretrace.protocol.record import HoldRecord
 from caretrace.protocol.versions import RELEASED
 from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.release import copies
 from node.hospital.records.release.read_messages import ReleasedKey
 from node.hospital.records.store.erasure import RecordErasureWorker, RetentionPolicy
 from node.ledger.contracts.entries import RECORDS
@@ -141,6 +144,8 @@ def hold(hospitals: Hospitals, node: MemberNode, **criteria: object) -> None:
 
 async def whole(hospitals: Hospitals, node: MemberNode, *, anew: bool = False) -> int:
     """Have a copy fetched until all of it is there; returns its length."""
-    while (fetched := await node.record_copies.fetch(hospitals.record, anew=anew)).received_bytes < fetched.size_bytes:
-        pass
+    fetch = partial(node.record_copies.fetch, hospitals.record, anew=anew)
+    with patch.object(copies, "BEGIN_EVERY_S", 0):  # These members limit nobody's requests.
+        while (fetched := await fetch()).received_bytes < fetched.size_bytes:
+            pass
     return fetched.size_bytes
