@@ -85,7 +85,7 @@ def past_release(name: str = VERSION_0) -> PastRelease:
     with locked(releases / f"{name}.lock"):
         if not folder.exists():
             export(ROOT, COMMITS[name], folder)
-            begin_with_installed_packages(folder / ".venv", releases)
+            begin_with_installed_packages(folder, releases)
         built = folder / ".venv" / "built-in"
         if not built.exists() or built.read_text() != str(folder):
             set_up(folder)
@@ -96,21 +96,33 @@ def past_release(name: str = VERSION_0) -> PastRelease:
 def set_up(folder: Path) -> None:
     """Install a release and the versions of its own lock, apart from the two unused packages that we override."""
     environment = folder / ".venv"
-    pins = re.split(r"\n(?=\w)", (folder / "requirements" / "runtime.txt").read_text())
     lock = environment / "runtime.txt"
-    lock.write_text("\n".join(pin for pin in pins if not pin.startswith(("fastecdsa==", "grpcio=="))))
+    lock.write_text("\n".join(pin for pin in pins_of(folder) if not pin.startswith(("fastecdsa==", "grpcio=="))))
     pip = [environment / "bin" / "python", "-m", "pip", "install", "--quiet", "--no-deps", "--no-build-isolation"]
     for arguments in (["--require-hashes", "--requirement", lock], ["--editable", folder]):
         done = subprocess.run([*pip, *arguments], stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
         assert done.returncode == 0, f"the installation of {folder.name} failed:\n{done.stderr}"
 
 
-def begin_with_installed_packages(environment: Path, releases: Path) -> None:
-    """Make an environment with the packages of a built release, or else ours: pip then installs only what differs."""
+def pins_of(checkout: Path) -> list[str]:
+    """Return the entries of a checkout's lock, each with its hashes."""
+    return re.split(r"\n(?=\w)", (checkout / "requirements" / "runtime.txt").read_text())
+
+
+def versions_of(checkout: Path) -> set[str]:
+    """Return ``name==version`` for each package of a checkout's lock."""
+    return {pin.split()[0] for pin in pins_of(checkout)}
+
+
+def begin_with_installed_packages(folder: Path, releases: Path) -> None:
+    """Make a release's environment from the most similar one, built or ours: pip then installs only what differs."""
+    environment = folder / ".venv"
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", environment], check=True)
     packages = Path(sysconfig.get_path("purelib")).relative_to(sys.prefix)
-    built = [stamp.parent / packages for stamp in sorted(releases.glob("*/.venv/built-in"))]
-    installed = next(filter(Path.is_dir, built), sys.prefix / packages)
+    built = {stamp.parent / packages: stamp.parents[1] for stamp in sorted(releases.glob("*/.venv/built-in"))}
+    checkouts = built | {sys.prefix / packages: ROOT}
+    wanted = versions_of(folder)
+    installed = min(filter(Path.is_dir, checkouts), key=lambda each: len(wanted - versions_of(checkouts[each])))
     there = environment / packages
     shutil.rmtree(there)
     # Links are safe, because pip and Python replace files and never change them.
