@@ -203,14 +203,10 @@ def test_a_backup_of_each_earlier_release_restores_migrates_and_verifies(
 
         new.ask("restore", backups, "--key", key, "--home", str(home))
         files = old_files(home)
-        running = new.begin("start", "--home", str(home))
-        try:
-            until(lambda: not old_files(home) and not (home / "restored").exists())
-            after = new.ask("vault", "verify", "--node", "north")
-            new.ask("backup", "create", backups, "--to", recipient, "--home", str(home))
-        finally:
-            running.terminate()
-            running.communicate()
+        new.start("north")
+        until(lambda: not old_files(home) and not (home / "restored").exists())
+        after = new.ask("vault", "verify", "--node", "north")
+        new.ask("backup", "create", backups, "--to", recipient, "--home", str(home))
 
         has_store = release not in (VERSION_0, VERSION_1, VERSION_2, VERSION_3)
         assert (files == 0) if has_store else (files >= 2)
