@@ -25,7 +25,8 @@ from urllib.parse import quote
 from caretrace.client.http import UnixConnection
 from tests.compatibility.recording_socket import NAME, Exchange, recording
 from tests.compatibility.two_votes import prove_two_votes
-from tests.support.running_network import base_port
+from tests.support.forks import run_in_fork
+from tests.support.running_network import COMMAND_TIMEOUT_S, base_port
 
 Json = dict[str, Any]
 NETWORK = "caretrace-testnet"
@@ -36,7 +37,7 @@ BY_FIELD = {"tx:": r'"transaction": "([0-9a-f]{64})"', "number:": r'"number": "(
 TWO_VOTES = re.compile(r"two votes of (\w+), proved by (\w+)")
 REFUSED = re.compile(r"\s+# refused: (\S+)$")
 # They start nodes, which must listen on their own socket.
-STARTING = ("caretrace testnet", "caretrace start", "caretrace demo", "caretrace bench")
+STARTING = ("caretrace testnet", "caretrace start", "caretrace bench")
 
 
 @dataclass
@@ -45,8 +46,6 @@ class Session:
 
     programs: Path
     """Where the program and its Python lie."""
-    program: "subprocess.Popen[str]"
-    """What runs the commands."""
     folder: Path
     names: dict[str, str]
     answers: list[tuple[str, Json]] = field(default_factory=list)
@@ -87,20 +86,14 @@ class Session:
                 ["bash", "-ec", line], cwd=self.folder, env=environment, capture_output=True, text=True, check=False
             )
             return "ok" if done.returncode == 0 else done.stdout + done.stderr
-        output = self.folder / "output"
-        errors = self.folder / "errors"
         arguments = [*shlex.split(line)[1:], "--json"]
-        assert self.program.stdin is not None
-        assert self.program.stdout is not None
-        self.program.stdin.write(json.dumps([arguments, environment, str(output), str(errors)]) + "\n")
-        self.program.stdin.flush()
-        exit_code = int(self.program.stdout.readline())
-        if not output.read_text().startswith("{"):
-            return output.read_text() + errors.read_text()
+        done = run_in_fork(self.programs / "caretrace", arguments, self.folder, environment, COMMAND_TIMEOUT_S)
+        if not done.stdout.startswith("{"):
+            return done.stdout + done.stderr
         # Some commands answer with several objects, one a line.
-        answers = [json.loads(each) for each in output.read_text().splitlines()]
+        answers = [json.loads(each) for each in done.stdout.splitlines()]
         self.answers += [(line, each) for each in answers]
-        return "ok" if exit_code == 0 else str(answers[-1].get("error", {}).get("code", answers[-1]))
+        return "ok" if done.returncode == 0 else str(answers[-1].get("error", {}).get("code", answers[-1]))
 
     def ask(self, method: str, node: str, path: str, sent: str = "") -> str:
         """Ask a node over HTTP."""
@@ -134,12 +127,8 @@ def type_session(lines: Path, checkout: Path, folder: Path) -> Session:
         "python": shlex.quote(str(programs / "python")),
         "checkout": shlex.quote(str(checkout)),
     }
-    command = [programs / "python", Path(__file__).with_name("preloaded_program.py")]
-    with (
-        subprocess.Popen(command, cwd=folder, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as program,
-        ExitStack() as recorders,
-    ):
-        session = Session(programs, program, folder, names)
+    with ExitStack() as recorders:
+        session = Session(programs, folder, names)
         listening: set[Path] = set()
         try:
             for line in lines.read_text(encoding="utf-8").splitlines():
