@@ -7,9 +7,10 @@ import pytest
 from caretrace.protocol.versions import FOUNDING, RELEASED
 from tests.support.fixtures.move_to_version_6_fixtures import ask
 from tests.support.founding import cold_key
+from tests.support.jumping_clock import build_clock, give_clock, needs_compiler
 from tests.support.past_release import RELEASE_0_12, past_release
-from tests.support.running_network import installed_program, running_network
-from tests.support.upgrades import move_to
+from tests.support.running_network import installed_program, running_network, until
+from tests.support.upgrades import accept_upgrade, skip_the_notice
 from tests.support.workload import Workload
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -70,12 +71,15 @@ class LostKey:
         assert ask(self.new, "ledger verify --node west")["ok"]
 
 
+@needs_compiler
 def test_a_network_of_0_12_1_upgrades_and_votes(tmp_path_factory, tmp_path):
     folder = tmp_path_factory.mktemp("v") / "net"
     program = past_release(RELEASE_0_12).program
-    with running_network(folder, "--no-people", program=program, is_one_story=True) as old:
+    clock = build_clock(folder.parent)
+    with running_network(folder, "--no-people", program=program, environment=clock, is_one_story=True) as old:
         story = LostKey(old, tmp_path)
         for name in ("north", "south", "east", "west"):
+            give_clock(old, name)
             story.new.restart(name)
         # Until the vote, a node can go back, although it has stored a decision of the officer.
         story.enrol("eric-3")
@@ -85,7 +89,9 @@ def test_a_network_of_0_12_1_upgrades_and_votes(tmp_path_factory, tmp_path):
         story.new.restart("south")
         ask(story.old, "practitioner revoke eric-3 --node south")
         with Workload(story.new, seed=80, clients=1, pause_s=3.0):
-            move_to(story.new, 8, "north", "south", "east")
+            accept_upgrade(story.new, 8, "north", "south", "east")
+            skip_the_notice(story.new)
+            until(lambda: story.new.status("north")["protocol"]["version"] == 8, 400)
 
         story.check_that_the_block_follows_and_older_programs_work()
 

@@ -17,6 +17,7 @@ from testnet.cluster import await_gateways, gateway_pid, start_gateways
 from testnet.demo_runner import DemoRunner
 from testnet.demo_transfer import send_by_mllp, vote_for_treatment_based_access
 from tests.support.feeding_hospital import ALLERGIES, MRNS, Hospital
+from tests.support.jumping_clock import build_clock, give_clock, needs_compiler
 from tests.support.past_release import (
     RELEASE_0_8,
     RELEASE_0_8_2,
@@ -28,9 +29,9 @@ from tests.support.past_release import (
 )
 from tests.support.running_network import RunningNetwork, installed_program, running_network, until
 from tests.support.settled_charts import await_charts
-from tests.support.upgrades import accept_upgrade
+from tests.support.upgrades import accept_upgrade, skip_the_notice
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = [pytest.mark.cluster, pytest.mark.long, needs_compiler]
 
 VIRAL_LOAD = "20447-9^HIV 1 RNA^LN"
 OPT_OUT = f"CON|1|001{'|' * 9}R"
@@ -43,7 +44,10 @@ def network_with_feeds(release: str, folder: Path) -> Iterator[tuple[RunningNetw
     # 0.12.1 founds its network as usual, with a vote for version 7.
     protocol = () if release == RELEASE_0_12 else ("--protocol", "6")
     options = ("--no-people", "--gateway", *protocol)
-    with running_network(folder, *options, program=past_release(release).program) as old:
+    clock = build_clock(folder.parent)
+    with running_network(folder, *options, program=past_release(release).program, environment=clock) as old:
+        for name in old.names:
+            give_clock(old, name)
         hospitals = [Hospital(old, name, mrn) for name, mrn in MRNS.items()]
         vote_for_treatment_based_access(DemoRunner(folder), old.cluster)
         for hospital in hospitals:
@@ -205,6 +209,7 @@ def lose_the_disk_and_restore(network: RunningNetwork, hospital: Hospital) -> No
     keys = ("--key", "backup.key", "--organisation-key", str(organisation_key))
     # The exit code says that the records since the backup are missing.
     network.ask("restore", "backups", *keys, "--home", str(home), exit_code=6)
+    give_clock(network, hospital.name)
     network.start(hospital.name)
     for message in hospital.sent:
         hospital.deliver(message)
@@ -213,13 +218,16 @@ def lose_the_disk_and_restore(network: RunningNetwork, hospital: Hospital) -> No
 def move_to_next_version_under_the_feeds(network: RunningNetwork, hospitals: list[Hospital]) -> None:
     version = network.status("north")["protocol"]["version"] + 1
     accept_upgrade(network, version, "north", "south", "east")
+    for hospital in hospitals:
+        hospital.add_result()
+    skip_the_notice(network)
 
     def has_moved() -> bool:
         for hospital in hospitals:
             hospital.add_result()
         return network.status("north")["protocol"]["version"] == version
 
-    until(has_moved, 400, every_s=10)
+    until(has_moved, 400, every_s=2)
 
 
 def assert_nothing_is_left_to_repair(hospitals: list[Hospital]) -> None:

@@ -1,5 +1,6 @@
 """The wall clock of a running node, set forward and back: a small C library laid under it, where a compiler is."""
 
+import os
 import shutil
 import subprocess
 import sys
@@ -35,7 +36,8 @@ def build_clock(folder: Path) -> dict[str, str]:
     assert COMPILER, NO_COMPILER
     library = folder / "clock_offset.so"
     subprocess.run([COMPILER, "-shared", "-fPIC", "-O1", "-Wall", "-Werror", "-o", library, SOURCE], check=True)
-    return {"LD_PRELOAD": str(library)}
+    # scripts/test has laid its own library under everything, which turns syncing off.
+    return {"LD_PRELOAD": f"{library} {os.environ.get('LD_PRELOAD', '')}".strip()}
 
 
 def give_clock(network: RunningNetwork, name: str) -> None:

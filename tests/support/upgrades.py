@@ -4,11 +4,15 @@ from collections.abc import Sequence
 
 from caretrace.client.http import Json
 from tests.support.founding import cold_key
+from tests.support.jumping_clock import let_pass
 from tests.support.running_network import RunningNetwork, until
+
+NOTICE_S = 20
+NOTICES = (f"{NOTICE_S}s", "80s", "5m")
 
 
 def accept_upgrade(
-    network: RunningNetwork, version: int, proposer: str, *voters: str, notices: Sequence[str] = ("20s", "80s", "5m")
+    network: RunningNetwork, version: int, proposer: str, *voters: str, notices: Sequence[str] = NOTICES
 ) -> Json:
     """Vote for a version with the first notice that leaves enough time; returns what the proposer was told."""
     for notice in notices:
@@ -22,6 +26,14 @@ def accept_upgrade(
         if "upgrade" in protocol or protocol["version"] == version:
             break  # Else the machine was so slow that the time had come before the last vote.
     return proposed
+
+
+def skip_the_notice(network: RunningNetwork) -> None:
+    """Set all clocks forward by the usual notice of ``accept_upgrade``, and by the minute to which it is rounded up.
+
+    The network needs the environment of ``build_clock``, and each node must have started after ``give_clock``.
+    """
+    let_pass(network, NOTICE_S + 60)
 
 
 def move_to(network: RunningNetwork, version: int, proposer: str, *voters: str) -> Json:
