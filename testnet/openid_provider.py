@@ -9,6 +9,7 @@ token at once, with any claims. An empty value omits a claim.
 """
 
 import secrets
+import socket
 import sys
 import time
 from base64 import urlsafe_b64encode
@@ -91,6 +92,7 @@ class OpenIdProvider:
         return self
 
     def __exit__(self, *_: object) -> None:
+        self._server.socket.shutdown(socket.SHUT_RDWR)  # Wakes the server, which would wait for its next poll.
         self._server.shutdown()
         self._server.server_close()
 

@@ -7,6 +7,7 @@ guards another FHIR server with its login. ``vendor_ehrs`` has its strict modes.
 import json
 import re
 import secrets
+import socket
 import threading
 import time
 import unicodedata
@@ -301,9 +302,10 @@ def mock_ehr() -> Iterator[MockEhr]:
 
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         ehr = MockEhr(f"http://127.0.0.1:{server.server_port}")
-        thread = threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True)
+        thread = threading.Thread(target=server.serve_forever, daemon=True)
         thread.start()
         try:
             yield ehr
         finally:
+            server.socket.shutdown(socket.SHUT_RDWR)  # Wakes the server, which would wait for its next poll.
             server.shutdown()
