@@ -2,10 +2,12 @@
 
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from caretrace.protocol.versions import RELEASED
+from node.hospital.supply_chain.epcis import comparison
 from tests.support.api_server import until
 from tests.support.epcis_captures import CASE, SOUTH, Partners, made, packed, units
 from tests.support.json_views import as_json
@@ -45,10 +47,12 @@ def test_what_has_arrived_of_a_shipment_is_received(partners: Partners) -> None:
         await partners.captured("south", object_event(epcList=[CASE, *units(range(5, 8))], **RECEIVED))
         assert stock(partners, "south") == 8
         later = object_event(epcList=units(range(8, 10)), **RECEIVED)
-        (result,) = await partners.take("south", later)
         if partners.chain.genesis.body.version > 0:
+            (result,) = await partners.take("south", later)
             assert (result["status"], stock(partners, "south")) == ("captured", 10)
         else:
+            with patch.object(comparison, "ANNOUNCEMENT_TRIES", 1):  # The rest has gone back, so none will come.
+                (result,) = await partners.take("south", later)
             assert result["code"] == "product.not_receiver"
             await partners.captured("north", later)
             assert (stock(partners, "north"), stock(partners, "south")) == (2, 8)

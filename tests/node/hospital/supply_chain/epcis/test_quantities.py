@@ -4,11 +4,13 @@ import json
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.product import lot_id
+from node.hospital.supply_chain.epcis import quantities
 from node.hospital.supply_chain.epcis.store import parse_event_query
 from tests.support.api_server import until
 from tests.support.epcis_captures import CASE, SOUTH, Partners, made, packed
@@ -60,6 +62,12 @@ async def outcomes(partners: Partners, member: str, *events: dict[str, Any]) -> 
     return [" ".join([each.get("code", each["status"]), *each.get("observed", [])]) for each in results]
 
 
+async def outcome_without_shipment(partners: Partners, receiving: dict[str, Any]) -> list[str]:
+    """South waits only briefly for a shipment that nobody has sent."""
+    with patch.object(quantities, "ANNOUNCEMENT_TRIES", 2):
+        return await outcomes(partners, "south", receiving)
+
+
 def test_a_lot_is_made_packed_shipped_received_in_parts_given_out_and_recalled(partners: Partners) -> None:
     norths = [
         new(20, **NORTHS_PLACE),
@@ -76,7 +84,7 @@ def test_a_lot_is_made_packed_shipped_received_in_parts_given_out_and_recalled(p
         assert stock(partners, "north") == 7, "13 in all: the case has 8 of them"
         await partners.captured("south", event("receiving", 10, epcList=[CASE]))
         assert stock(partners, "south") == 10
-        assert await outcomes(partners, "south", event("receiving", 4)) == ["product.not_receiver"]
+        assert await outcome_without_shipment(partners, event("receiving", 4)) == ["product.not_receiver"]
         await partners.captured("south", event("receiving", 2))
         await partners.captured("north", event("void_shipping", 1))
         await partners.take("south", *norths)
@@ -110,7 +118,7 @@ def test_a_receiving_event_takes_only_the_shipment_that_its_documents_name(partn
 
         await partners.captured("south", event("receiving", 3, **order(2)))
 
-        assert await outcomes(partners, "south", event("accepting", 3, **order(2))) == ["product.not_receiver"]
+        assert await outcome_without_shipment(partners, event("accepting", 3, **order(2))) == ["product.not_receiver"]
         (left,) = partners.houses["south"].arrivals.listed().shipments
         assert left.documents == [order(1)["bizTransactionList"][0]["bizTransaction"]]
 
