@@ -27,12 +27,13 @@ from tests.support.store_damage import store_in
 NOW = datetime(2026, 11, 3, 2, 0, tzinfo=UTC)
 CHAIN = bytes(range(32))
 CONTENT = bytes(range(256)) * 9000  # Three pieces of a vault.
+SHORT_CONTENT = CONTENT[:70_000]  # Just enough for a file of its own.
 
 
 class Hospital:
     """A home with two records, the backups of it, and the key that opens them."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, content: bytes = SHORT_CONTENT) -> None:
         self.home = Home(folder / "north")
         address = "/ip4/127.0.0.1/tcp/4101"
         create_home(
@@ -50,7 +51,7 @@ class Hospital:
         self.store = store_in(self.home.path)
         self.backups = BackupFolder(folder / "backups")
         self.identity = x25519.Identity.generate()
-        self.records = [self.add(bytes([number]) * 32, CONTENT) for number in (1, 2)]
+        self.records = [self.add(bytes([number]) * 32, content) for number in (1, 2)]
         (self.home.path / "trade").mkdir()
         # Open while it is copied, with all that it holds still in the log of writes.
         self.book = sqlite3.connect(self.home.path / "trade" / "book.db")

@@ -3,6 +3,7 @@
 import errno
 import io
 import os
+import re
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -20,19 +21,17 @@ from node.hospital.vault.errors import VaultError
 from node.hospital.vault.tombstones import TombstoneFile
 from node.runtime.scheduled_backups import BackupScheduler
 from node.settings.home import Home, load_config
-from tests.support import backup_home
-from tests.support.backup_home import NOW, Hospital
+from tests.support.backup_home import NOW, SHORT_CONTENT, Hospital
 from tests.support.program import answer_of, caretrace
 
-LARGE = bytes(70_000)
-"""The smallest kind of record that is a file of its own."""
 FILE_OPERATIONS = "open stat lstat scandir listdir mkdir link rename replace unlink fsync write pread"
+FURTHER_SUBFOLDER = re.compile(r"/vault/(?!00)[0-9a-f]{2}$")
+"""One loop tries 256 subfolders that backups do not have. The first stands for all."""
 
 
 @pytest.fixture
-def north(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hospital]:
+def north(tmp_path: Path) -> Iterator[Hospital]:
     """A home whose backups have every kind of file."""
-    monkeypatch.setattr(backup_home, "CONTENT", LARGE)
     hospital = Hospital(tmp_path)
     (month := hospital.home.access_log_folder / "2020-01.db").parent.mkdir()
     hospital.book.execute(f"VACUUM INTO '{month}'")
@@ -51,7 +50,7 @@ def stale_share(folder: Path, failing: Callable[[int], bool]) -> Iterator[list[s
     def wrap(real: Callable[..., Any]) -> Callable[..., Any]:
         def operate(file: Any, *arguments: Any, **options: Any) -> Any:
             path = str(Path(f"/proc/self/fd/{file}").readlink() if isinstance(file, int) else file)
-            if path.startswith(str(folder)) and failing(next(numbers)):
+            if path.startswith(str(folder)) and not FURTHER_SUBFOLDER.search(path) and failing(next(numbers)):
                 failed.append(f"{real.__name__} {path}")
                 raise OSError(errno.ESTALE, os.strerror(errno.ESTALE), path)
             return real(file, *arguments, **options)
@@ -73,7 +72,7 @@ def test_each_file_operation_of_a_backup_can_fail(north: Hospital, tmp_path: Pat
     north.vault.remove(bytes.fromhex(north.records[0]))
     north.data_keys(north.home).destroy(b"\x01" * 32)
     kept = north.back_up(1).name
-    north.add(b"\x03" * 32, LARGE)
+    north.add(b"\x03" * 32, SHORT_CONTENT)
     before = north.backups.folder.rename(tmp_path / "before")
 
     for number in count():

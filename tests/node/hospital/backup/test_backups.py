@@ -29,7 +29,7 @@ from node.hospital.vault.small_files import sqlite_transaction
 from node.hospital.vault.vault import STORED_PIECE_BYTES, Vault
 from node.settings.home import Home
 from storage.files import are_votes_lost
-from tests.support.backup_home import Hospital
+from tests.support.backup_home import CONTENT, Hospital
 from tests.support.full_disk import refusing_writes
 from tests.support.store_damage import file_of, key_of, store_in
 
@@ -46,7 +46,7 @@ def files_of(home: Home) -> dict[str, bytes]:
 
 @pytest.fixture
 def north(tmp_path: Path) -> Iterator[Hospital]:
-    hospital = Hospital(tmp_path)
+    hospital = Hospital(tmp_path, CONTENT)
     yield hospital
     hospital.book.close()
 

@@ -14,7 +14,7 @@ from node.hospital.records.store.erasure import destroy_record
 from node.hospital.vault.errors import VaultFullError
 from node.hospital.vault.vault import Vault
 from node.settings.home import Home
-from tests.support.backup_home import CONTENT, Hospital
+from tests.support.backup_home import SHORT_CONTENT, Hospital
 
 
 @pytest.fixture
@@ -29,7 +29,7 @@ def test_a_full_disk_keeps_its_backups_unless_the_oldest_may_go_and_the_newest_n
 ) -> None:
     first = north.back_up()
     second = north.back_up(day=1)
-    north.add(b"\x03" * 32, CONTENT)
+    north.add(b"\x03" * 32, SHORT_CONTENT)
     real = Vault.copy_from
     left_max = [1]
 
@@ -43,7 +43,7 @@ def test_a_full_disk_keeps_its_backups_unless_the_oldest_may_go_and_the_newest_n
         north.back_up(day=2)
     kept = north.backups.names()
     made = north.back_up(day=2, makes_room=True)
-    north.add(b"\x04" * 32, CONTENT)
+    north.add(b"\x04" * 32, SHORT_CONTENT)
     left_max[0] = 0
     with pytest.raises(BackupError):
         north.back_up(day=3, makes_room=True)
