@@ -8,16 +8,19 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
+from fastapi import FastAPI
+
 from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Exclude, Provision
 from caretrace.protocol.members import ProposeAnyChange, SetTreatmentGround, VoteOn
 from caretrace.protocol.transaction import derived_id
 from node.hospital.people.name_requests import PatientQuery
 from node.hospital.records.ingest.uploads import RecordMetadata
+from node.servers.api.app import create_app
 from node.settings.config import EhrSettings
 from testnet.openid_provider import OpenIdProvider
 from tests.support import signing_clients
-from tests.support.api_server import operating, services_of
+from tests.support.api_server import asking, served, services_of
 from tests.support.fhir_gateways import Hospital, PresentChain, code_of, gateway_of
 from tests.support.governance_ledger import organisation
 from tests.support.hospitals import content_of
@@ -57,6 +60,7 @@ class Site:
         node.ehr.client._sleep = lambda _: None
         self.node = region.nodes[self.name] = node
         self._gateway: Hospital | None = None
+        self._api: FastAPI | None = None
 
     async def gateway(self) -> Hospital:
         if self._gateway is None:
@@ -117,7 +121,10 @@ class Site:
 
     async def desk(self, path: str, **body: Any) -> Any:
         """Return the response of the node's own socket, or the code of its refusal."""
-        async with operating(services_of(self.node, self.region.chain), self.region.folder / "node.sock") as client:
+        if self._api is None:
+            self._api = create_app(services_of(self.node, self.region.chain))
+        socket = self.region.folder / "node.sock"
+        async with served(self._api, socket), asking(socket) as client:
             response = await (client.post(path, json=body) if body else client.get(path))
         return response.json() if response.is_success else response.json()["code"]
 

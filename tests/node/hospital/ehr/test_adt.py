@@ -28,8 +28,7 @@ UNA = f"PID|1||5007{OWN}||Müller^Una||19510209|F"
 
 @pytest.fixture
 async def town(tmp_path):
-    async with ehr_town(tmp_path) as made:
-        made.start(registers=True)
+    async with ehr_town(tmp_path, registers=True) as made:
         yield made
 
 

@@ -15,8 +15,7 @@ WEEKLY = "15 mg once a week"
 
 @pytest.fixture
 async def town(tmp_path):
-    async with ehr_town(tmp_path) as made, with_gateway(made):
-        made.start(searches=(LETTERS,))
+    async with ehr_town(tmp_path, searches=(LETTERS,)) as made, with_gateway(made):
         made.ehr.put(entry(LETTERS, "d1", "Letter", content=[{"attachment": {"url": "Binary/b1"}}]), binary(DAILY))
         made.grant()
         await made.settle()

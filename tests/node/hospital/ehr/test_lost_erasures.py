@@ -16,8 +16,7 @@ CORRECTED = entry(ALLERGY, "a1", "Latex gloves")
 
 @pytest.fixture
 async def town(tmp_path):
-    async with ehr_town(tmp_path) as made, with_gateway(made):
-        made.start(searches=(ALLERGY,))
+    async with ehr_town(tmp_path, searches=(ALLERGY,)) as made, with_gateway(made):
         made.grant()
         await made.settle()
         yield made

@@ -32,8 +32,7 @@ ONLY_HERS = (["Penicillin"], True)
 
 @pytest.fixture
 async def town(tmp_path):
-    async with ehr_town(tmp_path) as made, with_gateway(made):
-        made.start(searches=(ALLERGY,), registers=True)
+    async with ehr_town(tmp_path, searches=(ALLERGY,), registers=True) as made, with_gateway(made):
         made.ehr.put(PENICILLIN, LATEX)
         made.grant()
         yield made

@@ -9,6 +9,7 @@ pytestmark = pytest.mark.slow
 
 ALLERGY = "AllergyIntolerance"
 MEDICINE = "MedicationRequest"
+SEARCHES = (ALLERGY, MEDICINE, "Encounter", "Observation")
 
 
 def chart(of, ids, status="active"):
@@ -28,7 +29,7 @@ def chart(of, ids, status="active"):
 
 @pytest.fixture
 async def town(tmp_path):
-    async with ehr_town(tmp_path) as made, with_gateway(made):
+    async with ehr_town(tmp_path, searches=SEARCHES) as made, with_gateway(made):
         made.ehr.put(*chart("p1", "12"))
         made.grant()
         await made.settle()
@@ -39,7 +40,7 @@ async def replace_server(town, own_id, resources, host="localhost"):
     town.ehr.resources.clear()
     town.ehr.put(patient(own_id, "4711"), *resources)
     town.ehr.base = town.ehr.base.replace("127.0.0.1", host)
-    town.start()
+    town.start(searches=SEARCHES)
     await town.refresh()
 
 

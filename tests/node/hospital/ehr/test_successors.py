@@ -31,8 +31,7 @@ STAY = f"PV1|1|I{'|' * 17}V1"
 
 @pytest.fixture
 async def town(tmp_path):
-    async with ehr_town(tmp_path) as made, with_gateway(made):
-        made.start(searches=(ALLERGY,))
+    async with ehr_town(tmp_path, searches=(ALLERGY,)) as made, with_gateway(made):
         made.north.patient_search.names.learn(PIA.key, [f"{SYSTEM}|4711"], demographics_of([OWN]))
         made.ehr.put(PENICILLIN, LATEX)
         made.vote_for_treatments()

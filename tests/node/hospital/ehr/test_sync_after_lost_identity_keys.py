@@ -14,7 +14,7 @@ from tests.support.small_ledger import service
 
 
 async def test_a_correction_replaces_a_record_that_has_lost_its_facts(tmp_path):
-    async with ehr_town(tmp_path) as town, with_gateway(town):
+    async with ehr_town(tmp_path, searches=(ALLERGY,)) as town, with_gateway(town):
         town.ehr.put(PENICILLIN)
         town.grant()
         await town.settle()
@@ -28,7 +28,7 @@ async def test_a_correction_replaces_a_record_that_has_lost_its_facts(tmp_path):
 
 
 async def test_an_operators_pull_copies_an_unchanged_entry_again_if_its_record_is_damaged(tmp_path):
-    async with ehr_town(tmp_path) as town, with_gateway(town):
+    async with ehr_town(tmp_path, searches=(ALLERGY,)) as town, with_gateway(town):
         town.ehr.put(allergy := entry(ALLERGY, "a1", "Latex"), entry(ALLERGY, "a2", "Iodine"))
         town.grant()
         await town.settle()
@@ -61,7 +61,7 @@ async def fetch_copy(node, record):
 async def test_a_record_that_is_fetched_back_after_a_restore_follows_the_ehr(
     tmp_path, change, is_synced_first, expected
 ):
-    async with ehr_town(tmp_path) as town, with_gateway(town):
+    async with ehr_town(tmp_path, searches=(ALLERGY,)) as town, with_gateway(town):
         town.grant()
         town.chain.grant(PIA, Provision(effect="permit", members=("south",), actions=("share",), purposes=("TREAT",)))
         await town.settle()
@@ -71,7 +71,7 @@ async def test_a_record_that_is_fetched_back_after_a_restore_follows_the_ehr(
             record = await town.record_of(allergy)
             assert town.chain.do("record.hold", HoldRecord(record), [service("south")], "south").code == "ok"
             await fetch_copy(town.south, record)
-        town.start()
+        town.start(searches=(ALLERGY,))
         match change:
             case "moved":
                 town.ehr.put(entry(ALLERGY, "a1", "Latex", of="p2"))

@@ -22,8 +22,7 @@ LATEX = entry(ALLERGY, "a2", "Latex")
 
 @pytest.fixture
 async def town(tmp_path):
-    async with ehr_town(tmp_path) as made, with_gateway(made):
-        made.start(searches=(ALLERGY,))
+    async with ehr_town(tmp_path, searches=(ALLERGY,)) as made, with_gateway(made):
         made.ehr.put(PENICILLIN)
         made.grant()
         await made.settle()
