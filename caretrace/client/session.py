@@ -23,7 +23,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from copy import copy
-from functools import cached_property
+from functools import cached_property, lru_cache
 from pathlib import Path
 from typing import TypeVar
 
@@ -77,6 +77,12 @@ class _Sponsor(msgspec.Struct):
     """What the wallet keeps about a DID."""
 
     member: str
+
+
+@lru_cache(maxsize=8)
+def _verified_genesis(data: bytes) -> Genesis:
+    """Verify a genesis file once in a process, because each operation of the library has a session of its own."""
+    return load_file(data)
 
 
 class Session:
@@ -308,8 +314,8 @@ class Session:
         if pin is None:
             data = self.node.get_bytes(GENESIS_FILE.path())
             home = self._address.url if self._address else str(self.locator.node_home(None)[1].absolute())
-            pin = self.wallet.keep_pin(load_file(data).chain_id, data, home)
-        genesis = load_file(pin.genesis.encode())
+            pin = self.wallet.keep_pin(_verified_genesis(data).chain_id, data, home)
+        genesis = _verified_genesis(pin.genesis.encode())
         if self.status.chain_id != genesis.chain_id.hex():
             raise CareTraceError(
                 "network.other",
