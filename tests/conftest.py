@@ -97,7 +97,10 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         return
     seed = metafunc.config.getoption("--seed")
     marker = metafunc.definition.get_closest_marker("seeds")
-    seeds = range(marker.args[0] if marker else SEEDS_DEFAULT) if seed is None else [seed]
+    count = marker.args[0] if marker else SEEDS_DEFAULT
+    long_from = marker.kwargs.get("long_from", count) if marker else count
+    usual = [pytest.param(each, marks=pytest.mark.long) if each >= long_from else each for each in range(count)]
+    seeds = usual if seed is None else [seed]
     metafunc.parametrize("seed", seeds, ids=lambda value: f"seed={value}")
 
 

@@ -335,6 +335,7 @@ def test_an_envelope_with_any_byte_put_in_left_out_or_changed_is_refused(written
 
 
 @pytest.mark.slow
+@pytest.mark.seeds(3, long_from=1)
 @named
 def test_an_envelope_with_a_bit_flipped_in_any_byte_is_refused(vector: dict[str, Any], seed: int) -> None:
     generator = random.Random(seed)

@@ -76,7 +76,7 @@ def network(tmp_path):
         yield running
 
 
-@pytest.mark.seeds(2)
+@pytest.mark.seeds(2, long_from=1)
 def test_a_study_gets_the_same_rows_by_both_routes_and_no_identifier_or_text(network, seed):
     study = TwoRoutes(network, seed)
     study.send_as_fhir()
