@@ -33,7 +33,27 @@ async def by_import(play: Play, step: Json) -> list[Json]:
     return [*told["records"], *[left_out] * (count - len(told["records"]))]
 
 
-@pytest.mark.parametrize("name", IMPORTED)
+def outline(name: str) -> list[Json]:
+    """Return what happens in a case and what is answered, without the resources."""
+    return [{key: value for key, value in step.items() if key != "deliver"} for step in CASES[name]["steps"]]
+
+
+def has_several_entries_in_a_file(name: str) -> bool:
+    return any(len(step.get("deliver", ())) > 1 for step in CASES[name]["steps"])
+
+
+def only_varies_an_earlier_case(name: str) -> bool:
+    """Then the command has nothing new to do. The node's verdict is also checked by the tests of the gateway."""
+    has_references = '"reference"' in json.dumps(CASES[name]["steps"])
+    if name in MAIN_CASES or has_references or has_several_entries_in_a_file(name):
+        return False
+    return outline(name) in map(outline, IMPORTED[: IMPORTED.index(name)])
+
+
+@pytest.mark.parametrize(
+    "name",
+    [pytest.param(name, marks=pytest.mark.long) if only_varies_an_earlier_case(name) else name for name in IMPORTED],
+)
 async def test_an_import_gives_the_right_answers(tmp_path: Path, name: str) -> None:
     async with hospital(tmp_path) as play:
         await play.run(CASES[name], by_import)
@@ -45,9 +65,7 @@ async def test_the_answers_are_the_same_on_protocol_version_2(tmp_path: Path, na
         await play.run(CASES[name], by_import)
 
 
-@pytest.mark.parametrize(
-    "name", [name for name in IMPORTED if any(len(s.get("deliver", ())) > 1 for s in CASES[name]["steps"])]
-)
+@pytest.mark.parametrize("name", [*filter(has_several_entries_in_a_file, IMPORTED)])
 async def test_the_answers_are_the_same_if_each_entry_takes_its_own_request(
     tmp_path: Path, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
