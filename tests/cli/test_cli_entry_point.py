@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from cli.main import COMMANDS
-from tests.support.program import PATIENCE_S, PROGRAM, answer_of, environment, shell
+from tests.support.program import PATIENCE_S, PROGRAM, answer_of, caretrace, environment, shell
 from tests.support.running_network import installed_program
 from tests.support.source_tree import ROOT
 
@@ -26,12 +26,12 @@ def test_help_lists_every_command_and_none_that_is_missing(tmp_path: Path) -> No
 
 
 def test_the_help_of_product_leaves_out_its_rare_commands_which_still_have_their_own(tmp_path: Path) -> None:
-    listed = re.findall(r"^  ([a-z-]+) ", shell("product", "--help", folder=tmp_path).stdout, flags=re.MULTILINE)
+    listed = re.findall(r"^  ([a-z-]+) ", caretrace("product", "--help", folder=tmp_path).stdout, flags=re.MULTILINE)
 
     assert {"implant", "correct-implant", "recall"} <= {*listed}
     for rare in ("derive", "follow", "statement"):
         assert rare not in listed
-        assert f"product {rare}" in shell("product", rare, "--help", folder=tmp_path).stdout
+        assert f"product {rare}" in caretrace("product", rare, "--help", folder=tmp_path).stdout
 
 
 def test_help_loads_no_command() -> None:
@@ -249,7 +249,9 @@ def test_a_command_that_is_interrupted_says_so_and_ends_with_130(tmp_path: Path)
 
 @pytest.mark.parametrize("words", [(), ("consent",), ("members", "propose", "admit")], ids=" ".join)
 def test_help_with_a_commands_name_shows_its_help(words: tuple[str, ...], tmp_path: Path) -> None:
-    assert shell("help", *words, folder=tmp_path).stdout == shell(*words, "--help", folder=tmp_path).stdout != ""
+    by_option = caretrace(*words, "--help", folder=tmp_path).stdout
+
+    assert caretrace("help", *words, folder=tmp_path).stdout == by_option != ""
 
 
 def test_help_for_a_mistyped_command_suggests_the_right_one(tmp_path: Path) -> None:
