@@ -86,8 +86,8 @@ def test_a_writing_command_names_the_transaction_that_may_still_land(network: Ru
 
 def test_a_node_that_is_interrupted_while_it_starts_does_not_come_up_later(network: RunningNetwork) -> None:
     network.kill("west")
-    # Without them it does not get ready, and the command waits for it.
-    with frozen(network, "north", "south"):
+    # Without them it does not get ready, and the command waits for it. It asks north first, which must answer.
+    with frozen(network, "south", "east"):
         process = network.begin("testnet", "start", "west", "--json")
         until(lambda: network.place("west").pid)
 
