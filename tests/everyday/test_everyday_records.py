@@ -27,6 +27,7 @@ from testnet.pilot.feeds import send_history
 from testnet.pilot.network import await_backlogs
 from tests.support.browser import browsing
 from tests.support.desk_page import CODE_FOR_DESK, add_person
+from tests.support.pilot_pages import open_chart_at_south
 from tests.support.running_network import running_network
 from tests.support.settled_charts import UnhurriedReader, await_charts
 
@@ -61,6 +62,30 @@ def follow_link(pc, page, address):
     link = {"href": address, "referrerPolicy": "origin"}
     pc.run("Object.assign(document.createElement('a'), arguments[0]).click()", link)
     pc.press("a", "Dr Kenji Ito")
+
+
+def search_rosa_at_south(sites, kind, query=""):
+    with closing(UnhurriedReader(sites["fhir"], sites["token"])) as physician:
+        return list(physician.matches(f"/{kind}?patient.identifier=urn:oid:2.999.2%7CS8001&{query}"))
+
+
+def test_a_physician_at_south_finds_what_north_has_sent_by_mllp_and_ccda_beside_the_own_ehr(sites):
+    (allergy, *_) = search_rosa_at_south(sites, "AllergyIntolerance")
+    creatinine = search_rosa_at_south(sites, "Observation", f"code={codes.CREATININE.test.code}")
+
+    assert allergy["code"]["coding"][0]["code"] == codes.CEFTRIAXONE.code
+    assert {each["valueQuantity"]["value"] for each in creatinine} == {0.9, 2.6, 2.1, 1.6}
+    for name in ("north", "south"):
+        assert sites["network"].ask("source", "problems", "--node", name)["problems"] == []
+
+
+def test_her_chart_in_the_browser_has_the_stay_the_allergy_and_the_new_anticoagulant(sites, pc):
+    open_chart_at_south(pc, sites["network"].cluster, "S8001")
+
+    pc.see("#last-stay", "Urosepsis")
+    pc.see("#last-stay", "apixaban")
+    pc.see("[data-section=allergies]", "ceftriaxone")
+    pc.see("[data-section=alerts]", "Difficult airway")
 
 
 def test_the_desk_registers_a_patient_and_corrects_his_mistyped_mrn(sites, pc):
