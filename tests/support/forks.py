@@ -89,16 +89,21 @@ def start_fork(
     program: Path, arguments: Sequence[str], folder: Path, variables: Mapping[str, str], files: Sequence[IO[Any]]
 ) -> Fork:
     """Start a command of an installed ``caretrace``. ``files`` are its standard input, output and errors."""
-    server = _server(program.with_name("python"), variables.get("LD_PRELOAD", ""))
-    return Fork(server, arguments, folder, variables, files)
+    return Fork(_server_of(program, variables), arguments, folder, variables, files)
 
 
 def run_in_fork(
     program: Path, arguments: Sequence[str], folder: Path, variables: Mapping[str, str], timeout_s: float
 ) -> subprocess.CompletedProcess[str]:
     """Run a command of an installed ``caretrace`` to its end, without a terminal. Nodes that it starts are forks."""
+    return _run_to_end(_server_of(program, variables), arguments, folder, variables, timeout_s)
+
+
+def _run_to_end(
+    server: str, arguments: Sequence[str], folder: Path, variables: Mapping[str, str], timeout_s: float
+) -> subprocess.CompletedProcess[str]:
     with Path(os.devnull).open("rb") as nothing, TemporaryFile("w+") as output, TemporaryFile("w+") as errors:
-        fork = start_fork(program, arguments, folder, variables, [nothing, output, errors])
+        fork = Fork(server, arguments, folder, variables, [nothing, output, errors])
         try:
             exit_code = fork.wait(timeout_s)
         finally:
@@ -107,6 +112,10 @@ def run_in_fork(
         output.seek(0)
         errors.seek(0)
         return subprocess.CompletedProcess(list(arguments), exit_code, output.read(), errors.read())
+
+
+def _server_of(program: Path, variables: Mapping[str, str]) -> str:
+    return _server(program.with_name("python"), variables.get("LD_PRELOAD", ""))
 
 
 @cache
@@ -130,7 +139,7 @@ def _server(python: Path, libraries: str) -> str:
 
 
 def _load(server: str) -> None:
-    """Import all commands and the node, and let commands start nodes as forks."""
+    """Import all commands and the node, and let commands start nodes and other commands as forks."""
     gc.disable()
     if find_spec("node.runtime.libp2p_loading"):
         import_module("node.runtime.libp2p_loading").load_libp2p()
@@ -143,6 +152,9 @@ def _load(server: str) -> None:
         import_module(name).subprocess = forking
     if find_spec("cli.home"):
         import_module("cli.home").spawn_detached = partial(_spawn_detached, server)
+    if find_spec("testnet.demo_runner"):
+        running = SimpleNamespace(**vars(subprocess) | {"run": partial(_run_for_test_network, server)})
+        import_module("testnet.demo_runner").subprocess = running
     gc.freeze()  # Else each fork would copy all pages to look for garbage in them.
     gc.enable()
 
@@ -159,6 +171,13 @@ def _start_in_background(server: str, command: Sequence[str], **how: Any) -> "Fo
         return subprocess.Popen(command, **how)
     files = [how["stdin"], how["stdout"], how["stderr"]]
     return Fork(server, command[len(OUR_PROGRAM) :], how["cwd"], os.environ, files)
+
+
+def _run_for_test_network(server: str, command: Sequence[str], **how: Any) -> subprocess.CompletedProcess[str]:
+    """Run one of the commands with which ``testnet up`` votes, registers people and opens a study."""
+    if how.get("stdout") != subprocess.PIPE:
+        return subprocess.run(command, **how)  # noqa: PLW1510 - the caller gives `check`
+    return _run_to_end(server, command[len(OUR_PROGRAM) :], how["cwd"], how["env"], how["timeout"])
 
 
 def _serve(listener: socket.socket) -> None:
