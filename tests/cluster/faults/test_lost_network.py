@@ -169,6 +169,8 @@ def test_one_raft_node_comes_back_from_a_killed_nodes_copy_and_its_export_verifi
         operators.restore("north", options="--ledger-copy snapshot")
         operators.reopen(["north"], ["north"])
 
+        assert "north has stopped" in network.log("north")
+        assert "is now the leader" not in network.log("north"), "it has nobody to hand over to"
         story.assert_that_all_holds()
         exported = network.ask("ledger", "export", "--blocks", "blocks", "--node", "north")
         verified = network.ask("ledger", "verify", "--blocks", "blocks", "--genesis", "net/genesis.json")
