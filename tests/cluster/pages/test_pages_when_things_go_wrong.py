@@ -119,11 +119,15 @@ def test_what_was_signed_counts_once_though_the_node_restarts_and_the_page_is_cl
         assert [each["status"] for each in consents(own_network)] == ["revoked"]
 
 
-def test_what_was_signed_before_somebody_signed_out_is_done_when_they_come_back(
+def test_a_page_does_not_jump_while_a_call_waits_and_the_call_is_done_after_signing_out_and_in(
     own_network: RunningNetwork, page: str
 ) -> None:
     with browsing() as phone:
         wait_on_the_account_page(phone, page, own_network)
+        scrolled = phone.run_until_done(READS_THE_END)
+        assert scrolled["end"] > 0
+        assert scrolled["moved"] == 0
+
         phone.press("#sign-out")
         phone.press("#sign-out-sure")
         phone.see("#said", "You are signed out")
@@ -133,18 +137,6 @@ def test_what_was_signed_before_somebody_signed_out_is_done_when_they_come_back(
         choose_key(phone, page, own_network, "pia")
 
         phone.see("#said", "What you did before the connection broke is now done")
-
-
-def test_without_a_connection_the_page_stays_where_somebody_has_scrolled(
-    own_network: RunningNetwork, page: str
-) -> None:
-    with browsing() as phone:
-        wait_on_the_account_page(phone, page, own_network)
-
-        scrolled = phone.run_until_done(READS_THE_END)
-
-        assert scrolled["end"] > 0
-        assert scrolled["moved"] == 0
 
 
 def test_what_somebody_types_stays_though_an_earlier_call_is_finished_meanwhile(
