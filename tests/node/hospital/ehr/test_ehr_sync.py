@@ -419,7 +419,9 @@ async def test_a_hospital_with_a_source_that_does_not_answer_makes_a_search_inco
     await town.search(ALLERGY)
     del town.south.peers.nodes["north"]
     south = town.south
-    restarted = type(south.chart_gaps)(south.context, south.data_keys, south.relation_store, south.pending_allergies)
+    restarted = type(south.chart_gaps)(
+        south.context, south.data_keys, south.relation_store, south.pending_allergies, south.scrubber
+    )
 
     assert await town.search(ALLERGY) == ([], ["source.unreachable"])
     assert [(each.member, each.cause) for each in (await restarted.find(PIA.key)).gaps] == [("north", "unreachable")]
