@@ -37,7 +37,7 @@ from cli.prompts import print_status
 from cli.service import find_stored_passphrase
 from cli.session import resolve_home
 from node.hospital.access_log.restore_time import write_restore_time
-from node.hospital.backup.backups import RestoredHome, describe_missing_rows, restore_file
+from node.hospital.backup.backups import RestoredHome, describe_missing_rows, describe_unrecovered_rows, restore_file
 from node.hospital.backup.backups import restore_home as restore_set
 from node.hospital.backup.encryption import load_backup_key
 from node.hospital.backup.lost_sets import find_lost_sets
@@ -284,7 +284,7 @@ def _recover(
     if begun is None and ledger.has_keys_of_backup(home):
         ledger.require_stopped_home_of_set(backups, name, home)
         # The node finds lost records again by itself, but not lost rows.
-        rows = describe_missing_rows(backups, name)
+        rows = describe_unrecovered_rows(backups, name, home, load_config(home, os.environ))
         begun = recovery.create_restore_progress(home, name, backups.load(name).ciphertexts, rows)
     if begun is None:
         restored = _restore_home(backups, name, identities, home)

@@ -75,6 +75,7 @@ from node.hospital.backup.snapshots import SCRATCH
 from node.hospital.backup.store_copy import (
     back_up_custody_store,
     damaged_store_files,
+    drop_restored_rows,
     remove_unneeded_store_files,
     restore_store,
 )
@@ -613,6 +614,18 @@ def describe_missing_rows(backups: BackupFolder, name: str, advice: str = _AFTER
         return dict.fromkeys(backups.missing_rows(name), why)
     except BackupError:  # A damaged list must not stop a restore.
         return {f"a row in the unreadable list sets/{name}.rows": why}
+
+
+def describe_unrecovered_rows(backups: BackupFolder, name: str, home: Home, config: Config) -> dict[str, str]:
+    """Return the missing rows of a set that the restore of a home has not taken from another set.
+
+    Raises:
+        VaultError: the home's store cannot be read.
+    """
+    rows = describe_missing_rows(backups, name)
+    if not (rows and (copy := backups.load(name).store)):
+        return rows
+    return drop_restored_rows(rows, copy, StorePaths.of(home, config))
 
 
 def find_restored_set(home: Home, config: Config) -> str | None:

@@ -436,6 +436,24 @@ def _recover_rows(
     return missing
 
 
+def drop_restored_rows(missing_rows: Mapping[str, str], copy: StoreCopyManifest, paths: StorePaths) -> dict[str, str]:
+    """Return a copy's ``missing_rows`` without those that a store from that copy has.
+
+    Raises:
+        VaultError: the store cannot be read.
+    """
+    # The store may have used later slots again.
+    last = max((each.last for each in copy.segments), default=0)
+    slots = {name: int(found[1]) for name in missing_rows if (found := re.fullmatch(r"row (\d+)", name))}
+    with translate_store_errors(), closing(StoreFiles(paths, writable=False)) as files:
+        restored = {
+            name
+            for name, slot in slots.items()
+            if slot <= last and files.reader.execute("SELECT 1 FROM items WHERE slot = ?", (slot,)).fetchall()
+        }
+    return {name: why for name, why in missing_rows.items() if name not in restored}
+
+
 def _drop_doubles(rows: sqlite3.Connection, keys: RowKeyFile, bad: dict[str, str]) -> None:
     """Keep one row of each name, and build the index. A store with a damaged index may have written a name twice."""
     doubled = "FROM items WHERE tag IN (SELECT tag FROM items GROUP BY tag HAVING count(*) > 1)"

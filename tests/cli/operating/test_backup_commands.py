@@ -14,6 +14,7 @@ import pyrage
 import pytest
 
 from caretrace.client.errors import CareTraceError
+from cli.commands.restore import recovery
 from cli.commands.restore.recovery import create_restore_progress
 from cli.passphrases import CliPassphraseSource
 from node.hospital.access_log.restore_time import read_restore_time
@@ -27,7 +28,7 @@ from tests.support.lying_node import flipped
 from tests.support.patience import pause
 from tests.support.program import answer_of, caretrace
 from tests.support.service_user_homes import SERVICE, home_of_service, not_of_service, only_for_root
-from tests.support.store_damage import damage_row, store_in
+from tests.support.store_damage import damage_row, slot_of, store_in
 
 SEALED = ("--passphrase-file", "secret")
 # A key of backups under that passphrase, with scrypt's work factor 10. A new key takes seconds to seal and to open.
@@ -109,6 +110,26 @@ def test_a_restore_that_lacks_only_a_row_names_it_and_sends_nobody_looking_for_r
 
     assert (restored.returncode, "objection" in restored.stdout) == (6, True)
     assert "vault verify" not in restored.stdout
+
+
+def test_the_second_step_of_a_restore_names_only_the_rows_that_no_backup_had(place: Path, monkeypatch) -> None:
+    create = ("backup", "create", "b", "--to", cheap_key(place), "--home", "north")
+    restore = ("restore", "b", "--key", "backup.key", *SEALED, "--home", "other", "--json")
+    with closing(store_in(place / "north")) as store:
+        store.change({"test-01": b"an objection"})
+        caretrace(*create, folder=place)
+        store.change({"test-02": b"a protection"})
+    for name in ("test-01", "test-02"):
+        damage_row(store.place, name)
+    pause(1)  # Each backup is named by its second.
+    caretrace(*create, folder=place)
+    monkeypatch.setattr(recovery, "recover_restored_node", lambda _home, begun, *_, **__: ([], begun.missing))
+
+    first = answer_of(caretrace(*restore, folder=place), 6)
+    second = answer_of(caretrace(*restore, "--organisation-key", "north-organisation.key", folder=place), 6)
+
+    assert [each["name"] for each in first["damaged"]] == [f"row {slot_of(store.place, 'test-02')}"]
+    assert second["damaged"] == first["damaged"]
 
 
 @pytest.mark.parametrize("finishing", [("--organisation-key", "north-organisation.key"), ("--ledger",)], ids=" ".join)
