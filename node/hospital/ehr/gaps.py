@@ -259,9 +259,14 @@ class ChartGapExchange:
         relations = await in_thread(self._relations.relations, patient, reads_only=True)
         return bool(relations.graded)
 
-    async def _own_coverage(self, patient: bytes, query: SyncCoverageQuery) -> ChartSyncCoverage | None:
+    async def _own_coverage(
+        self, patient: bytes, query: SyncCoverageQuery, *, is_doubted: bool = False
+    ) -> ChartSyncCoverage | None:
         try:
             found = await self.own(patient, query) if await self._may_have_gaps(patient) else None
+            # A patient's access that was not believed has started no sync, so an empty coverage must not look complete.
+            if is_doubted and found == ChartSyncCoverage():
+                found = ChartSyncCoverage(lacks=(CoverageGap("not_copied", ()),))
             found = await self._with_pending_allergies(found, patient, query)
             return await self._with_unconfirmed_returns(found, patient)
         except VaultError as error:
@@ -351,10 +356,9 @@ class ChartGapExchange:
             # The peer must only wait for a conversion that has just ended. Only the gaps may show a chart's links.
             coverage = await self._own_coverage(patient, query)
             return ChartCoverageResponse(self._height_of_newest_record(patient) if is_concerned else 0, coverage)
-        coverage = await self._own_coverage(patient, query) if is_current or not is_concerned else _UNREACHABLE
-        # A patient's access that was not believed has started no sync, so an empty coverage must not look complete.
-        if coverage == ChartSyncCoverage() and is_concerned and query != request.question:
-            coverage = ChartSyncCoverage(lacks=(CoverageGap("not_copied", ()),))
+        if is_concerned and not is_current:
+            return ChartCoverageResponse(context.ledger.head.height, _UNREACHABLE)
+        coverage = await self._own_coverage(patient, query, is_doubted=is_concerned and query != request.question)
         if coverage is None and self.has_feed:
             coverage = ChartSyncCoverage()  # After None, the peer would not take this node's silence for a gap.
         return ChartCoverageResponse(context.ledger.head.height, coverage)

@@ -17,6 +17,8 @@ from node.hospital.ehr.fhir import refresh
 from node.hospital.ehr.fhir.presets import SUPPLEMENTARY_TYPES
 from node.hospital.ehr.gap_messages import WITH_OPTIONAL_TYPES, SyncCoverageQuery
 from node.hospital.member.custodian import PeerUnreachableError
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.store.derivation_table import iter_chart_versions
 from node.hospital.vault.errors import DataKeyDamagedError
 from node.ledger.views.rendering import format_time_ms
 from node.servers.api.app import create_app
@@ -26,6 +28,7 @@ from tests.support.api_server import services_of, until
 from tests.support.ehr_network import FOR_SOUTH, ehr_town, with_gateway, working
 from tests.support.fhir_gateways import DID, PIA
 from tests.support.fixtures.ehr_sync_fixtures import ALLERGY, MAX, MEDICINE, PENICILLIN, copy, searched
+from tests.support.hospitals import content_of
 from tests.support.mock_ehr import entry, outcome
 from tests.support.patience import PATIENCE_S
 from tests.support.small_ledger import service
@@ -338,6 +341,19 @@ async def test_neither_the_operator_nor_a_hospital_that_is_not_hers_can_claim_th
     assert (listed.json()["records"], await lacks(town.south, OWN)) == ([], [("not_copied", [])])
     await town.settle()
     assert searched(town) == []
+
+
+async def test_another_hospital_learns_of_an_unconfirmed_return_and_still_of_what_is_not_copied(town, monkeypatch):
+    allergy = RecordMetadata(patient=PIA.key, categories=("allergy",))
+    await town.north.uploads.upload(content_of(b"Latex"), allergy)
+    town.north.scrubber.missing = dict.fromkeys(iter_chart_versions(town.chain.kept.state, PIA.key))
+    monkeypatch.setattr(town.north.held_records, "may_have_returned", lambda _: True)
+    town.north.data_keys.destroy(*town.north.scrubber.missing)
+    await town.north.scrubber.step()
+
+    found = (await town.south.chart_gaps.find(PIA.key, OWN)).gaps
+
+    assert [(each.cause, each.concerns("Condition")) for each in found] == [("not_copied", True), ("lost", False)]
 
 
 @pytest.mark.parametrize(("scope", "cause"), [("read", "copying"), ("consent", "not_copied")])
