@@ -101,7 +101,7 @@ class VaultScrubber(Worker[bytes]):
         self._newest: deque[bytes] = deque(maxlen=NEWEST)
         self._has_looked_back = False
         self.closed_in_doubt: list[bytes] = []
-        self._missing_by_patient: dict[bytes, list[bytes]] = {}
+        self._missing_by_patient = self._by_patient(self.missing)
         self.on_missing: Callable[..., None] = lambda *_records: None
         self._announced = {*self.missing}
 
@@ -122,6 +122,7 @@ class VaultScrubber(Worker[bytes]):
         self._damaged = set()
         self._lost = read_record_ids(self._lost_file)
         self.missing = dict.fromkeys(each.record for each in findings.damaged if self._is_expected(each.record))
+        self._missing_by_patient = self._by_patient(tuple(self.missing))
         self._write_list()
 
     def on_recovered(self, record: bytes) -> None:

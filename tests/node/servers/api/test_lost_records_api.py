@@ -224,6 +224,8 @@ async def test_a_loss_that_only_an_equal_length_would_end_is_reported_until_a_pe
     assert [*play.node.scrubber.missing] == [parse_typed_id("r", lost)]
     (named,) = (await play.type("vault", "verify", exit_code=6))["damaged"]
     assert (named["record"], "cannot compare" in named["why"]) == (lost, True)
+    # A reader does not wait for the first round of checks.
+    assert await play.node.restarted().scrubber.unconfirmed_returns(play.patients["ada"].key)
     (play.node.folder / "lost-records.txt").write_text(lost)
     assert (await play.type("vault", "verify"))["ok"]
     assert await gaps() == []
