@@ -32,6 +32,7 @@ from node.hospital.records.release.copy_consents import CopyConsentWorker
 from node.hospital.records.store.part_links import load_whole_part_links
 from node.hospital.supply_chain.epcis.store import EventStore
 from node.hospital.vault.errors import VaultFullError
+from node.hospital.vault.store_repair import rebuild_database
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_holders
 from tests.support.api_server import until
@@ -172,6 +173,23 @@ async def test_an_adoption_names_the_damaged_objection_that_its_backup_lacks(mer
     assert "objection" in why
     assert await merger.take_in() == []
     assert await merger.is_served()
+
+
+async def test_an_adoption_takes_a_damaged_objection_from_an_earlier_set(merger: Merger) -> None:
+    store = merger.north.data_keys.store
+    objection = RegistrationOptOut(NUMBER, mrn_index.ChangeAttribution(1, "Carla", ""))
+    merger.north.registrar.objections.add(objection)
+    merger.back_up()
+    ((row, _),) = store.items("objection")
+    damage_row(store.place, row)
+    store.close()
+    rebuild_database(store.place)  # The next backup copies all rows again.
+    merger.back_up()
+    merger.vote()
+    assert merger.backups.missing_rows(merger.backups.newest())
+
+    assert (merger.adopt().missing, await merger.take_in()) == ({}, [])
+    assert merger.east.registrar.objections.all() == [objection]
 
 
 async def test_a_backup_of_another_network_or_with_unknown_keys_is_not_taken(merger: Merger) -> None:
