@@ -8,7 +8,10 @@ import socket
 import stat
 from base64 import b64decode
 from contextlib import closing
+from datetime import datetime, timedelta
+from itertools import count
 from pathlib import Path
+from unittest.mock import Mock
 
 import pyrage
 import pytest
@@ -23,22 +26,23 @@ from node.hospital.backup.sets import BackupFolder
 from node.hospital.vault.folder import PrivateFolder
 from node.hospital.vault.vault import Vault
 from node.settings.home import Home
+from tests.support.backup_keys import CHEAP_KEY_BASE64, CHEAP_RECIPIENT
 from tests.support.fixtures.homes_and_founding_fixtures import founded
 from tests.support.lying_node import flipped
-from tests.support.patience import pause
 from tests.support.program import answer_of, caretrace
 from tests.support.service_user_homes import SERVICE, home_of_service, not_of_service, only_for_root
 from tests.support.store_damage import damage_row, slot_of, store_in
 
 SEALED = ("--passphrase-file", "secret")
-# A key of backups under that passphrase, with scrypt's work factor 10. A new key takes seconds to seal and to open.
-CHEAP_KEY = b64decode(
-    "YWdlLWVuY3J5cHRpb24ub3JnL3YxCi0+IHNjcnlwdCBQeWE4QWJES1NUM0tvQzZyM1FhbGZnIDEwCjBRWHBwdHIrSU04Tm1lbDJCMXI1cjBRNk1t"
-    "bm1wTU1rd2xuS1VEZENXK28KLS0tIEpLZURzakx4Y3VIY3RzMm9rWmtWeGtVL0pOdzcvK1hUdUZmSnVmUytpK1EKvJkEo+8du8+zJ5iQd7yL4K1D"
-    "Zo5Eso5QJJ8KZlV+xhkwtqxiqy8GDPpnisKktj4r2ZSDfMtEIxl1APSUrGXmi3keQEojK7EuoK8/U5hM0r4oF/3M4OYldGIvWcKARVipNpsaJ/FY"
-    "M1yY0Gc="
-)
-CHEAP_RECIPIENT = "age1d55x24pmkmpccduxuxe7um7l3365jaccyg9kcsz9y2hxq30uw9pqzt7tv6"
+CHEAP_KEY = b64decode(CHEAP_KEY_BASE64)
+
+
+@pytest.fixture(autouse=True)
+def a_second_between_backups(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each backup is named by its second."""
+    seconds = count()
+    clock = Mock(wraps=datetime, now=lambda zone: datetime.now(zone) + timedelta(seconds=next(seconds)))
+    monkeypatch.setattr("cli.commands.backup.datetime", clock)
 
 
 @pytest.fixture
@@ -143,7 +147,6 @@ def test_a_repeated_restore_does_not_pass_over_a_newer_backup(
     answer_of(caretrace(*restore, folder=place))
     if is_interrupted:
         create_restore_progress(Home(place / "other"), older, 0, {})
-    pause(1)  # Each backup is named by its second.
     newer = answer_of(caretrace(*create, folder=place))["backup"]
 
     error = answer_of(caretrace(*restore, *finishing, folder=place), 1)["error"]
@@ -158,10 +161,8 @@ def test_a_repeated_restore_continues_with_the_backup_that_the_operator_chooses(
     options = ("--key", "backup.key", *SEALED, "--home", "other", "--json")
     answer_of(caretrace(*create, folder=place))
     shutil.copytree(place / "b", place / "offline")
-    pause(1)  # Each backup is named by its second.
     chosen = answer_of(caretrace(*create, folder=place))["backup"]
     answer_of(caretrace("restore", "b", *options, folder=place))
-    pause(1)  # Each backup is named by its second.
     answer_of(caretrace(*create, folder=place))
 
     continued = answer_of(caretrace("restore", "b", *options, "--ledger", "--set", chosen, folder=place))
@@ -189,7 +190,6 @@ def test_a_repeated_restore_does_not_pass_over_an_older_backup_in_another_folder
     options = ("--key", "backup.key", *SEALED, "--home", "other", "--json")
     create = ("--to", cheap_key(place), "--home", "north", "--json")
     older = answer_of(caretrace("backup", "create", "offline", *create, folder=place))["backup"]
-    pause(1)  # Each backup is named by its second.
     newer = answer_of(caretrace("backup", "create", "b", *create, folder=place))["backup"]
     answer_of(caretrace("restore", "b", *options, folder=place))
 
@@ -203,7 +203,6 @@ def test_a_repeated_restore_does_not_pass_over_an_older_backup_in_another_folder
 def test_a_newest_backup_that_has_lost_its_description_is_named_until_the_next_backup(place: Path) -> None:
     create = ("backup", "create", "b", "--to", cheap_key(place), "--home", "north", "--json")
     older = answer_of(caretrace(*create, folder=place))["backup"]
-    pause(1)  # Each backup is named by its second.
     newer = answer_of(caretrace(*create, folder=place))["backup"]
     BackupFolder(place / "b").save_ledger_height(newer, 3)  # As after the backup of a node that has blocks.
     (place / "b" / "sets" / f"{newer}.json").unlink()
@@ -285,7 +284,7 @@ def test_the_key_of_backups_is_sealed_private_and_never_overwritten(place: Path)
     recipient = new_key(place, SEALED)
     content = (place / "backup.key").read_bytes()
 
-    again = refused(place, "backup", "key", "backup.key", "--passphrase-file", "secret")
+    again = refused(place, "backup", "key", "backup.key", "--no-passphrase")
 
     assert content.startswith(b"age-encryption.org/")
     assert recipient.encode() not in content
@@ -362,7 +361,6 @@ def test_a_damaged_file_of_a_backup_is_copied_again_once_it_is_removed_as_advise
 
     told = caretrace("backup", "verify", "b", folder=place)
     copy.unlink()
-    pause(1)  # Each backup is named by its second.
     again = answer_of(caretrace(*create, folder=place))
 
     assert told.returncode == 6
@@ -379,7 +377,6 @@ def test_advice_about_damage_does_not_hide_that_a_bucket_was_not_checked(place: 
         file.keep()
     answer_of(caretrace(*create, folder=place))
     settings = place / "north" / "config.toml"
-    pause(1)  # Each backup is named by its second.
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
         endpoint = f"http://127.0.0.1:{unused.getsockname()[1]}"
