@@ -1,15 +1,12 @@
 """Every command and route still answers with the fields that programs read, on a real network."""
 
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
-from testnet.demo import command as demo_command
-from tests.compatibility.answer_fields import answered_fields, fields_of, lost_fields
+from tests.compatibility.answer_fields import answered_fields, lost_fields
 from tests.compatibility.recorded_interface import DECLARED, EVERY_COMMAND, SLOW_COMMANDS, load, unexplained
 from tests.compatibility.typed_session import type_session
-from tests.support.program import answer_of, caretrace
 from tests.support.source_tree import ROOT
 
 pytestmark = pytest.mark.cluster
@@ -23,18 +20,6 @@ def test_answers_have_all_fields_that_they_had(lines: Path, tmp_path_factory: py
     current = answered_fields(session, load(DECLARED))
 
     assert unexplained(lost_fields(load(lines.with_suffix(".json")), current)) == ""
-
-
-def test_the_demo_answers_with_all_fields_that_it_had(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its story adds no field, and ``scripts/demo`` tells it in CI."""
-    monkeypatch.setattr(demo_command, "create_or_start_network", lambda *_, **__: SimpleNamespace(places=()))
-    for name in ("DemoCast", "tell_story", "stop_network"):
-        monkeypatch.setattr(demo_command, name, lambda *_: None)
-
-    current = dict(fields_of(answer_of(caretrace("demo", "--json", folder=tmp_path)), ""))
-
-    recorded = {"schema": "caretrace.demo/1", "ok": "boolean", "seconds": "number", "dir": "null"}
-    assert list(lost_fields(recorded, current)) == []
 
 
 def test_a_field_that_is_gone_or_of_another_type_is_named() -> None:

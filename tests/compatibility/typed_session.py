@@ -37,7 +37,7 @@ BY_FIELD = {"tx:": r'"transaction": "([0-9a-f]{64})"', "number:": r'"number": "(
 TWO_VOTES = re.compile(r"two votes of (\w+), proved by (\w+)")
 REFUSED = re.compile(r"\s+# refused: (\S+)$")
 # They start nodes, which must listen on their own socket.
-STARTING = ("caretrace testnet", "caretrace start", "caretrace bench")
+STARTING = ("caretrace testnet", "caretrace start", "caretrace demo", "caretrace bench")
 
 
 @dataclass
