@@ -11,7 +11,6 @@ import ctypes
 import gc
 import json
 import os
-import runpy
 import select
 import signal
 import socket
@@ -26,6 +25,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory, TemporaryFile
 from types import SimpleNamespace
 from typing import IO, Any, NoReturn
+
+import click
 
 OUR_PROGRAM = [sys.executable, "-P", "-m", "cli.main"]
 STARTERS = ("cli.home", "cli.running", "cli.start")
@@ -145,8 +146,7 @@ def _load(server: str) -> None:
         import_module("node.runtime.libp2p_loading").load_libp2p()
     for name in filter(find_spec, ("node.runtime.process", "node.runtime.gateway")):
         import_module(name)
-    preloaded = runpy.run_path(str(Path(__file__).parents[1] / "compatibility" / "preloaded_program.py"))
-    preloaded["load"](preloaded["caretrace"])
+    _load_commands(import_module("cli.main").caretrace)
     forking = SimpleNamespace(**vars(subprocess) | {"Popen": partial(_start_in_background, server)})
     for name in filter(find_spec, STARTERS):
         import_module(name).subprocess = forking
@@ -157,6 +157,16 @@ def _load(server: str) -> None:
         import_module("testnet.demo_runner").subprocess = running
     gc.freeze()  # Else each fork would copy all pages to look for garbage in them.
     gc.enable()
+
+
+def _load_commands(command: click.Command) -> None:
+    """Import the modules of all commands, which a group imports only when one is typed."""
+    if isinstance(command, click.Group):
+        context = click.Context(command)
+        for name in command.list_commands(context):
+            child = command.get_command(context, name)
+            assert child is not None
+            _load_commands(child)
 
 
 def _spawn_detached(
