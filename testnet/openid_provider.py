@@ -14,6 +14,7 @@ import sys
 import time
 from base64 import urlsafe_b64encode
 from collections.abc import Callable
+from contextlib import suppress
 from hashlib import sha256
 from html import escape
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -92,7 +93,9 @@ class OpenIdProvider:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._server.socket.shutdown(socket.SHUT_RDWR)  # Wakes the server, which would wait for its next poll.
+        # On Linux, this wakes the server before its next poll. BSD refuses it for a listening socket.
+        with suppress(OSError):
+            self._server.socket.shutdown(socket.SHUT_RDWR)
         self._server.shutdown()
         self._server.server_close()
 

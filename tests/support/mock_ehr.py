@@ -13,7 +13,7 @@ import time
 import unicodedata
 from base64 import urlsafe_b64decode
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, ClassVar
 from urllib.parse import parse_qsl, urlencode, urlsplit
@@ -307,5 +307,7 @@ def mock_ehr() -> Iterator[MockEhr]:
         try:
             yield ehr
         finally:
-            server.socket.shutdown(socket.SHUT_RDWR)  # Wakes the server, which would wait for its next poll.
+            # On Linux, this wakes the server before its next poll. BSD refuses it for a listening socket.
+            with suppress(OSError):
+                server.socket.shutdown(socket.SHUT_RDWR)
             server.shutdown()
