@@ -125,7 +125,6 @@ def test_the_second_step_of_a_restore_names_only_the_rows_that_no_backup_had(pla
         store.change({"test-02": b"a protection"})
     for name in ("test-01", "test-02"):
         damage_row(store.place, name)
-    pause(1)  # Each backup is named by its second.
     caretrace(*create, folder=place)
     monkeypatch.setattr(recovery, "recover_restored_node", lambda _home, begun, *_, **__: ([], begun.missing))
 
