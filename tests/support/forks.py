@@ -152,7 +152,7 @@ def _load(server: str) -> None:
         import_module(name).subprocess = forking
     if find_spec("cli.home"):
         import_module("cli.home").spawn_detached = partial(_spawn_detached, server)
-    if find_spec("testnet.demo_runner"):
+    if find_spec("testnet") and find_spec("testnet.demo_runner"):  # Releases before 0.5.0 lack the whole package.
         running = SimpleNamespace(**vars(subprocess) | {"run": partial(_run_for_test_network, server)})
         import_module("testnet.demo_runner").subprocess = running
     gc.freeze()  # Else each fork would copy all pages to look for garbage in them.
