@@ -354,7 +354,7 @@ def test_the_same_content_under_another_name_gets_a_notice(shared, chart):
 
     again = shared.run("record", "add", chart.file("copy.jpg", PICTURE), *chart.options)
 
-    assert f"twice: it is also {first}" in again.stderr
+    assert f"more than once: it is also {first}" in again.stderr
 
 
 def potassium(**more):
