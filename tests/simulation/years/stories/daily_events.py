@@ -330,6 +330,7 @@ def _has_feed(s: Scene) -> bool:
 async def _send_result(s: Scene, fact: Fact, *visit: str) -> None:
     if not await s.ehr.send_message(s.ehr.result_message(fact, *visit)):
         raise RefusedError("ORU is not accepted")
+    fact.is_cancelled = False
 
 
 @event(when=_has_feed, weight=40)
@@ -354,6 +355,7 @@ async def cancel_result(s: Scene) -> None:
     header, person, order, _ = s.ehr.result_message(s.result).split("\r")
     if not await s.ehr.send_message("\r".join((header, person, f"{order[:-1]}X", "NTE|1||Haemolysed."))):
         raise RefusedError("ORU is not accepted")
+    s.result.is_cancelled = True
     if s.maybe("it is reported again"):
         await s.everybody_asks(RARE_MOMENT)
         await _send_result(s, s.result)

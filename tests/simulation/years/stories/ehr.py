@@ -136,7 +136,8 @@ class Ehr:
                 # Without PID-30: the model has the EHR's deaths, whose correction would not end that of a file.
                 self.pid(fact.now.owner).rpartition("|")[0],
                 *visit,
-                f"OBR|1||o{serial}|{test}|||{day}{'|' * 18}{status}",
+                # Without a new OBR-22, a result that is reported again would be a resend of its first message.
+                f"OBR|1||o{serial}|{test}|||{day}{'|' * 15}{_hl7_now()}|||{status}",
                 f"OBX|1|NM|{test}||{fact.now.marker}|%|||||{status}",
             ]
         )

@@ -38,6 +38,8 @@ class Served(NamedTuple):
     record: str = ""
     is_current: bool = True
     is_original: bool = False
+    names_record: bool = True
+    """A row of a summary's narrative does not say which record it shows."""
 
 
 class Gap(NamedTuple):
@@ -185,7 +187,7 @@ class Judge:
         """Remember who got what, for the lists of the people concerned."""
         for served in answer.served:
             fact = self._world.fact_with(served.marker)
-            if fact.now.owner is answer.about and answer.asker is not Asker.PATIENT:
+            if served.names_record and fact.now.owner is answer.about and answer.asker is not Asker.PATIENT:
                 self._looks[answer.about, Look(answer.asker, served.record)] = fact
 
     def drop_looks(self, person: Person, hospital: str) -> dict[Asker, Fact]:

@@ -60,6 +60,8 @@ class Fact:
     is_only_in_duplicate: bool = False
     duplicate_mrn: str = ""
     """The MRN of that chart, until the desk has moved its records."""
+    is_cancelled: bool = False
+    """The laboratory has cancelled its order, and has not reported it since."""
     is_erased: bool = False
     is_lost: bool = False
     was_restored: bool = False

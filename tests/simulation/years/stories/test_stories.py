@@ -127,6 +127,18 @@ def test_a_cancelled_result_and_the_result_of_a_cancelled_stay_are_still_served(
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("draw", "is_cancelled"), [(23, True), (21, False)], ids=["cancelled", "reported again"])
+def test_a_summary_calls_a_result_cancelled_until_it_is_reported_again(draw: int, *, is_cancelled: bool) -> None:
+    draws = {"declare_treatment": 292, "pre_admit": 399, "send_result": 616, "cancel_result": draw, "add_entry": 296}
+
+    report = live(800013, [Step(event, "annie", "north", each) for event, each in draws.items()])
+
+    assert not report.breaches, str(report)
+    last_summary = [each for each in report.trace if "$summary" in each][-1]
+    assert ("Cancelled; 709.5" in last_summary) == is_cancelled
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["cancel_result", "correct_result"])
 def test_a_lost_change_that_is_sent_again_during_an_objection_leaves_its_result_outdated(
     monkeypatch: pytest.MonkeyPatch, change: str

@@ -26,6 +26,7 @@ from tests.simulation.years.stories.model import ADMITTING, KINDS, MARKER, WARDS
 from tests.simulation.years.stories.town import ALL_NAMES, Town, hospital_of
 from tests.support.fhir_gateways import code_of
 from tests.support.source_tree import ROOT
+from tests.support.summaries import narrative_rows
 
 SILENT_REFUSALS = ("consent.denied", "record.raw_message", "http.not_yours", "record.erased", "registration.objected")
 """"Not permitted" and "erased". An error with any other code tells the asker that something is missing."""
@@ -126,9 +127,21 @@ async def search_by_fhir(town: Town, _world: World, answer: Answer) -> None:
 
 
 @way_out("$summary", Asker.PHYSICIAN, share=0.1)
-async def read_summary(town: Town, _world: World, answer: Answer) -> None:
+async def read_summary(town: Town, world: World, answer: Answer) -> None:
     for identifier in _identifiers_at_east(answer):
-        _note_bundle(answer, KINDS, *await town.fhir(f"Patient/$summary?identifier={identifier}"))
+        status, bundle = await town.fhir(f"Patient/$summary?identifier={identifier}")
+        _note_bundle(answer, KINDS, status, bundle)
+        if status == 200:
+            answer.served += _cancelled_results(world, bundle["entry"][0]["resource"])
+
+
+def _cancelled_results(world: World, composition: Json) -> Iterator[Served]:
+    """They are only in the narrative. A row there is right only while the laboratory's last word is a cancellation."""
+    for section in composition["section"]:
+        for row in (each for each in narrative_rows(section) if each.status == "cancelled"):
+            for each in _served(row.details):
+                is_right = each.is_current and world.fact_with(each.marker).is_cancelled
+                yield each._replace(is_current=is_right, names_record=False)
 
 
 @way_out("$everything", Asker.SPECIALIST)
