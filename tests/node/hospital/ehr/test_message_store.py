@@ -50,6 +50,21 @@ async def test_each_type_reaches_a_physician_elsewhere_and_a_resend_adds_nothing
     assert town.north.ehr.inbox.outcomes == {"stored": 5, "repeated": 1, "event_only": 1}
 
 
+@pytest.mark.parametrize(("reported", "status"), [("", "cancelled"), ("202603011200", "final")])
+async def test_a_cancellation_is_undone_by_a_new_report_but_not_by_a_resend(town, reported, status):
+    def report(hour, issued, order_status, *results):
+        order = f"OBR|1||L1|^Panel|||202603010800{'|' * 15}{issued}|||{order_status}"
+        return hl7_message("ORU^R01", order, *results, sent=f"20260301{hour}0000+0000")
+
+    result = "OBX|1|NM|^K||6.9|mmol/L|||||F"
+
+    for each in (report(10, "", "F", result), report(11, "", "X"), report(12, reported, "F", result)):
+        assert await send(town, each) == "AA"
+
+    found, gaps = await town.resources("Observation")
+    assert ([each["status"] for each in found], gaps) == ([status], [])
+
+
 async def test_appointments_and_mere_orders_are_counted_as_ignored(town):
     await send(town, hl7_message("SIU^S12", "SCH|1"))
     await send(town, hl7_message("ORM^O01", "ORC|NW|7", "OBR|1|7||^Blood count"))

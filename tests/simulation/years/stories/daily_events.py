@@ -352,10 +352,10 @@ async def correct_result(s: Scene) -> None:
 @event(when=lambda s: _has_feed(s) and s.result, weight=10)
 async def cancel_result(s: Scene) -> None:
     """The laboratory of {s.at} cancels the order of {s.person}'s {s.result}, whose value stays in sight"""
+    s.result.is_cancelled = True
     header, person, order, _ = s.ehr.result_message(s.result).split("\r")
     if not await s.ehr.send_message("\r".join((header, person, f"{order[:-1]}X", "NTE|1||Haemolysed."))):
         raise RefusedError("ORU is not accepted")
-    s.result.is_cancelled = True
     if s.maybe("it is reported again"):
         await s.everybody_asks(RARE_MOMENT)
         await _send_result(s, s.result)

@@ -125,6 +125,8 @@ class Ehr:
         return "|".join(["PID", *(fields.get(place, "") for place in range(1, 31))])
 
     def result_message(self, fact: Fact, *visit: str) -> str:
+        # Without a new OBR-22, a cancelled result that is reported again would be a resend of its first message.
+        issued = _hl7_now() if fact.is_cancelled else ""
         serial, day = _serial_and_day(fact, "%Y%m%d")
         status = "C" if len(fact.versions) > 1 else "F"
         if fact.now.is_deleted:
@@ -136,8 +138,7 @@ class Ehr:
                 # Without PID-30: the model has the EHR's deaths, whose correction would not end that of a file.
                 self.pid(fact.now.owner).rpartition("|")[0],
                 *visit,
-                # Without a new OBR-22, a result that is reported again would be a resend of its first message.
-                f"OBR|1||o{serial}|{test}|||{day}{'|' * 15}{_hl7_now()}|||{status}",
+                f"OBR|1||o{serial}|{test}|||{day}{'|' * 15}{issued}|||{status}",
                 f"OBX|1|NM|{test}||{fact.now.marker}|%|||||{status}",
             ]
         )

@@ -133,7 +133,7 @@ def test_a_summary_calls_a_result_cancelled_until_it_is_reported_again(draw: int
 
     report = live(800013, [Step(event, "annie", "north", each) for event, each in draws.items()])
 
-    assert not report.breaches, str(report)
+    assert (len(report.steps), report.refusals, report.breaches) == (len(draws), {}, {}), str(report)
     last_summary = [each for each in report.trace if "$summary" in each][-1]
     assert ("Cancelled; 709.5" in last_summary) == is_cancelled
 

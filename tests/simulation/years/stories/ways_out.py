@@ -136,7 +136,7 @@ async def read_summary(town: Town, world: World, answer: Answer) -> None:
 
 
 def _cancelled_results(world: World, composition: Json) -> Iterator[Served]:
-    """They are only in the narrative. A row there is right only while the laboratory's last word is a cancellation."""
+    """They are only in the narrative. A row there stands in for its result only while that is cancelled."""
     for section in composition["section"]:
         for row in (each for each in narrative_rows(section) if each.status == "cancelled"):
             for each in _served(row.details):
