@@ -60,8 +60,12 @@ def test_old_mrns_keep_their_charts_and_their_overlay_check(upgraded):
     town, (port, _), charts = upgraded
     assert ({mrn: chart_of(town, mrn) for mrn in charts}, len({*charts.values()})) == (charts, 4)
     send_adt(port, "A01", "106", "Alt^Ida", f"PV1|1|I{'|' * 17}again")
-    (gap,) = town.ask("record", "list", "--patient", charts["106"], *NORTH)["incomplete"]
-    assert gap["cause"] == "possible_match"
+
+    def causes():
+        return [each["cause"] for each in town.ask("record", "list", "--patient", charts["106"], *NORTH)["incomplete"]]
+
+    # The chart also has the gap `matching` until south has answered.
+    until(lambda: causes() == ["possible_match"], tell=lambda: str(causes()))
 
     send_adt(port, "A08", "102", "Lund^Ada")
     send_adt(port, "A08", "104", "Klee^Bruno")
