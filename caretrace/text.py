@@ -1,0 +1,78 @@
+r"""Turns the bytes of other systems' files and messages into text. Nothing guesses a code page.
+
+The encoding is the one that a byte order mark shows, or else the one that somebody states, or else UTF-8. UTF-16 and
+UTF-32 without a mark show themselves by the zeros beside their first characters. Bytes that do not fit are refused,
+because they do not say which code page they are in: B3 is a Polish letter in one, and "³" in another.
+
+Example: ``decode_text(b"Wa\xb3\xeasa", "windows-1250")`` is "Wałęsa". Without the encoding, it is refused.
+"""
+
+import codecs
+import json
+import re
+
+_COMMON = re.compile("[\u00a0-\u017f\u0218-\u021b\u0386-\u03ce\u0401-\u045f\u05d0-\u05ea\u0621-\u064a]")
+"""The usual characters that take two bytes in UTF-8. Others arise by accident, as from "ÓŁ" in ISO 8859-2."""
+_LONG = re.compile("[^\0-\u07ff]")
+"""The characters that take more. Text in another encoding hardly ever looks like one."""
+
+
+class EncodingError(ValueError):
+    """Bytes are not in the encoding that they must be in. The message has the cause; the caller adds the cure."""
+
+
+def encoding_named(name: str) -> str:
+    """Return Python's name of an encoding that somebody states, such as "cp1250" for "Windows-1250".
+
+    Raises:
+        EncodingError: no encoding of text has that name.
+    """
+    try:
+        "".encode(name)
+        found = codecs.lookup(name).name
+    except (LookupError, ValueError):
+        found = ""
+    if found in ("", "idna", "punycode", "raw-unicode-escape", "unicode-escape"):
+        raise EncodingError(f"{name[:40]!r} is not a known encoding, such as utf-8, windows-1252 or iso-8859-2")
+    return found
+
+
+def encoding_of(beginning: bytes, stated: str = "") -> str:
+    """Return the encoding in which to read a file, from its first four bytes. Raises like ``encoding_named``."""
+    shown = json.detect_encoding(beginning)
+    return encoding_named(stated) if stated and shown == "utf-8" else shown
+
+
+def decode_text(data: bytes, stated: str = "") -> str:
+    """Return the text, without a byte order mark.
+
+    Args:
+        data: the whole file or message.
+        stated: the encoding that the file, an option or a setting names; empty if none does.
+
+    Raises:
+        EncodingError: the encoding is unknown, the bytes do not fit it, or they are UTF-8 although another is stated.
+    """
+    encoding = encoding_of(data, stated)
+    try:
+        text = data.decode(encoding)
+    except UnicodeDecodeError as error:
+        line = len((data[: error.start].decode(encoding, "replace").encode() + b".").splitlines())
+        raise EncodingError(f"line {line} is not in {encoding.removesuffix('-sig').upper()}") from None
+    if not encoding.startswith("utf") and _is_utf8(data, is_single_byte=len(text) == len(data)):
+        raise EncodingError(f"it is in UTF-8, and not in {encoding.upper()}")
+    return text
+
+
+def decode_ascii_values(data: bytes) -> str:
+    """Decode a text of which only ASCII matters, such as a list of lots. Letters of a code page become U+FFFD."""
+    return data.decode(encoding_of(data), "replace")
+
+
+def _is_utf8(data: bytes, *, is_single_byte: bool) -> bool:
+    """Say whether bytes that fit another encoding are UTF-8, beyond what can be an accident."""
+    try:
+        text = data.decode()
+    except UnicodeDecodeError:
+        return False
+    return bool(_LONG.search(text) or (is_single_byte and _COMMON.search(text)))
