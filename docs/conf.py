@@ -38,7 +38,7 @@ BELOW = {
 
 KINDS = (
     ("docs/(reference/(settings|metrics|command-line)|http|law|security.*|glossary)", "Reference", 0.75),
-    ("docs/(README|operating|reference/.*|templates/.*|older-.*|compatibility)|CHANGELOG", "Reference", 0.55),
+    ("docs/(README|operating|reference/.*|templates/.*|compatibility)|CHANGELOG", "Reference", 0.55),
     ("docs/spec/.*", "Specification", 0.5),
     ("docs/(adr/.*|contributing|testing)", "Design", 0.45),
     ("docs/(architecture|reliability|performance|scaling|tested)", "Design", 0.8),

@@ -98,10 +98,8 @@ def test_the_four_parts_have_at_most_35000_words() -> None:
 
 def test_only_the_pages_about_upgrading_name_an_older_release() -> None:
     """Decisions may name the release that forced them, and the generated reference repeats the program's messages."""
-    changelogs = {"CHANGELOG.md", "docs/older-changes.md"}
-    changes = "".join((ROOT / page).read_text("utf-8") for page in sorted(changelogs))
-    newest, *older = re.findall(r"^## (\d+\.\d+\.\d+)$", changes, re.MULTILINE)
-    release = re.compile(rf"(?<![\d.])({'|'.join(map(re.escape, older))})(?!\.?\d)")
+    newest, *_ = re.findall(r"^## (\d+\.\d+\.\d+)$", (ROOT / "CHANGELOG.md").read_text("utf-8"), re.MULTILINE)
+    release = re.compile(rf"(?<![\d.])(?!{re.escape(newest)})0\.1?\d\.\d(?!\.?\d)")
     pages = [*ROOT.glob("*.md"), *files(ROOT / "docs"), *files(ROOT / "examples")]
     manual = [page for page in pages if page.suffix == ".md" and page.parent.name not in ("adr", "reference")]
 
@@ -110,7 +108,7 @@ def test_only_the_pages_about_upgrading_name_an_older_release() -> None:
     assert newest == tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["version"]
     # A measurement names the release that was measured.
     naming -= {"docs/performance.md", "docs/reliability.md", "docs/scaling.md", "docs/tested.md"}
-    assert naming == {*changelogs, "docs/upgrading.md", "docs/older-releases.md", "docs/compatibility.md"}
+    assert naming == {"CHANGELOG.md", "docs/upgrading.md", "docs/compatibility.md"}
 
 
 def test_every_section_that_a_message_or_comment_names_is_a_heading_of_its_page() -> None:
@@ -240,7 +238,7 @@ def test_the_table_of_folders_has_every_package_and_every_part_of_the_node() -> 
     # These are named after their commands, or listed by their parent's docstring.
     listed_elsewhere = ("cli/commands/", "node/hospital/ehr/", "node/hospital/records/")
     packages = {each for each in packages if not each.startswith(listed_elsewhere)}
-    modules = {shown(path) for path in (ROOT / "node").glob("[a-z]*.py")} - {"node/keys.py"}  # An old path.
+    modules = {shown(path) for path in (ROOT / "node").glob("[a-z]*.py")}
 
     assert {row[0] for row in rows} == packages - {"node"} | modules | {"node/web"}
 
