@@ -40,8 +40,6 @@ class FileSchema:
         journal: ``DELETE`` suits a file that is opened for one transaction at a time.
         pragmas: settings of each connection, such as ``secure_delete = ON``.
         page_bytes: the size of a page in a new file.
-        marked_version: a version with the same tables that a file's owner may set, so that older releases refuse it.
-            Migrations up to that version must do nothing.
     """
 
     tables: str
@@ -49,7 +47,6 @@ class FileSchema:
     journal: Literal["WAL", "DELETE"] = "WAL"
     pragmas: Sequence[str] = ()
     page_bytes: int = 4096
-    marked_version: int = 0
 
     def open(self, path: Path) -> sqlite3.Connection:
         """Open, create or migrate a file. Callers with several threads need a lock of their own.
@@ -109,7 +106,7 @@ class FileSchema:
         version: int = connection.execute("PRAGMA user_version").fetchone()[0]
         if version < 0:
             raise FileDamagedError(f"{path}: its schema version is negative")
-        if version > (known := max(len(self.migrations), self.marked_version)):
+        if version > (known := len(self.migrations)):
             raise FileTooNewError(
                 f"{path} was written by a newer release of CareTrace: it has schema version {version}, and this "
                 f"release knows up to {known}. Install the newer release"

@@ -58,7 +58,6 @@ from node.hospital.backup.ledger.keys import load_archive_keys
 from node.hospital.backup.retention import expired_backup_sets, sets_to_thin_out
 from node.hospital.backup.sets import (
     OLD_KEY_FILE,
-    SET_SCHEMA_BY_STORE_VERSION,
     TIME_FORMAT,
     BackupError,
     BackupFolder,
@@ -239,7 +238,7 @@ def _write_set(
         blobs=blobs,
     )
     if stored:
-        content = replace(content, schema=SET_SCHEMA_BY_STORE_VERSION[stored.schema_version], store=stored.copy)
+        content = replace(content, store=stored.copy)
         copied = copied + stored.copied
         damaged = damaged | stored.damaged
     damaged |= {archive_name_to_home_path(entry): why for entry, why in gaps.items()}

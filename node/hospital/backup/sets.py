@@ -50,15 +50,6 @@ LOG_PREFIX = "own_log."
 """A set has the access log's files in ``keys/``, with this prefix. Releases up to 0.4.0 refuse another folder."""
 OLD_KEY_FILE = "encryption.pub"
 """In an adopted set: the old member's public encryption key, by which the node checks whose set it is."""
-# By the store's ``required_schema_version``. A new version needs a schema here, and in ``BackupSetManifest``.
-SET_SCHEMA_BY_STORE_VERSION = {
-    0: "caretrace.backup-set/2",
-    1: "caretrace.backup-set/3",
-    2: "caretrace.backup-set/4",
-    3: "caretrace.backup-set/5",
-    4: "caretrace.backup-set/6",
-    5: "caretrace.backup-set/7",
-}
 TIME_FORMAT = "%Y%m%dT%H%M%SZ"
 _DESCRIPTION = re.compile(r"\A([0-9]{8}T[0-9]{6}Z)\.json\Z")
 _SEQUENCE_FILE = re.compile(r"\A([0-9]{8}T[0-9]{6}Z)\.seq([0-9]+)\Z")
@@ -112,9 +103,8 @@ class StoreCopyManifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
 class BackupSetManifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """One set: its member, the checksum of its encrypted (``sealed``) archive, and the length of each ciphertext.
 
-    ``vault`` is empty, or names the bucket that has the large ciphertexts. Then this folder has none of them. A set
-    with a ``store`` has the second schema, which releases up to 0.5.0 refuse. The later ones stop
-    the releases that would refuse the store itself.
+    ``vault`` is empty, or names the bucket that has the large ciphertexts. Then this folder has none of them. The
+    ``schema`` rises with the store's version, so that a release refuses a set whose store it would refuse.
     """
 
     schema: Literal[
@@ -125,7 +115,8 @@ class BackupSetManifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
         "caretrace.backup-set/5",
         "caretrace.backup-set/6",
         "caretrace.backup-set/7",
-    ] = "caretrace.backup-set/1"
+        "caretrace.backup-set/8",
+    ] = "caretrace.backup-set/8"
     member: MemberName
     chain_id: _Digest
     sealed_bytes: _Size

@@ -56,7 +56,6 @@ from node.hospital.backup.sets import (
 )
 from node.hospital.vault.errors import RowDamagedError
 from node.hospital.vault.folder import shred_files
-from node.hospital.vault.release_guard import required_schema_version
 from node.hospital.vault.rows import (
     BLOB,
     FIRST_SLOT,
@@ -105,7 +104,6 @@ class StoreBackupResult(NamedTuple):
     copy: StoreCopyManifest
     copied: int
     damaged: dict[str, str]
-    schema_version: int
 
 
 def back_up_custody_store(
@@ -140,7 +138,6 @@ def back_up_custody_store(
                 rows.find_unlisted(dead)
                 cache = UnchangedChunkCache(database, chunk_slots, _join_recipients(recipients), {*copied})
                 records, blobs = cache.count_records(rows.last)
-                schema_version = required_schema_version(database, files.keys)
             pieces = _copy_keys(files.keys, rows.last, dead, backups, recipients, known=copied, skipped=cache.skipped)
         rows.check_keys(pieces)
     copy = StoreCopyManifest(id=random(16).hex(), records=records, blobs=blobs, segments=rows.segments, keys=pieces)
@@ -150,7 +147,7 @@ def back_up_custody_store(
         with suppress(sqlite3.Error, OSError), SCHEMA.transaction(paths.database) as database:
             _record_set(database, copy)
             cache.save(database, [piece.content for piece in pieces])
-    return StoreBackupResult(copy, rows.blobs, rows.damaged, schema_version)
+    return StoreBackupResult(copy, rows.blobs, rows.damaged)
 
 
 def _set_to_continue(

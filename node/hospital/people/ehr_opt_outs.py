@@ -32,8 +32,6 @@ from node.hospital.people.opt_out_rules import (
 from node.hospital.people.partial_refusals import TASK_READINGS, UNCLEAR_ORDER, PartialRefusal, PartialRefusalStore
 from node.hospital.people.protections import PatientProtections
 from node.hospital.vault.data_keys import DataKeyStore
-from node.hospital.vault.release_guard import NAMED_FORM_MARK
-from node.hospital.vault.store_marks import mark_store
 from node.hospital.vault.table_rules import BY_MRN, Drop, Erase
 from node.hospital.vault.tables import Table
 
@@ -51,7 +49,6 @@ class EhrOptOuts:
     def __init__(
         self, data_keys: DataKeyStore, protections: PatientProtections, forms: ConsentForms, wall_ms: Callable[[], int]
     ) -> None:
-        self._data_keys = data_keys
         self._rows = _CHOICES.open(data_keys)
         self._protections = protections
         self._wall_ms = wall_ms
@@ -132,8 +129,6 @@ class EhrOptOuts:
         def store() -> bool:
             has_changed = False
             with self._protections.transaction():
-                if any(choice.reading == "opt-out" and self.forms.is_named(choice.form) for choice in choices):
-                    mark_store(self._data_keys, NAMED_FORM_MARK)
                 closing = self._protections.opt_out_sources(mrns)
                 with_task = set[str]()
                 for mrn in mrns:

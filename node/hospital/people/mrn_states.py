@@ -3,18 +3,8 @@
 from msgspec.structs import replace
 
 from node.hospital.people.mpi import MrnState
-from node.hospital.vault.data_keys import DataKeyStore
-from node.hospital.vault.release_guard import DEATH_MARK
-from node.hospital.vault.store_marks import mark_store
 from node.hospital.vault.table_rules import BY_MRN, Erase, Import, Merger, Stage, With, union
 from node.hospital.vault.tables import Table, ValueFamily
-
-
-def store_mrn_state(data_keys: DataKeyStore, mrn: str, state: MrnState) -> None:
-    """Replace the state of an MRN. This blocks."""
-    if state.deaths:
-        mark_store(data_keys, DEATH_MARK)
-    MRN_STATES.open(data_keys).put(mrn, state)
 
 
 def _adopt_states(merger: Merger) -> None:
@@ -30,7 +20,7 @@ def _adopt_states(merger: Merger) -> None:
         own = states.get(mrn) or _with_renamed_mrns(replace(adopted, reviews=()), merger)
         state = replace(own, hold=own.hold or adopted.hold, reviews=tuple(union([*own.reviews], reviews)))
         with states.transaction():
-            store_mrn_state(merger.own, mrn, state)
+            states.put(mrn, state)
             if state.hold or state.reviews:
                 tasks.put(mrn, mrn)
 

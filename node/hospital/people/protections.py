@@ -30,8 +30,6 @@ from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.threads import in_thread
 from node.hospital.member.unknown_codes import UnknownCodeCounts
 from node.hospital.vault.data_keys import DataKeyStore
-from node.hospital.vault.release_guard import OPT_OUT_MARK
-from node.hospital.vault.store_marks import mark_store
 from node.hospital.vault.table_rules import Import, Keep, Key, Merger, Stage
 from node.hospital.vault.tables import Table
 from node.ledger.views.access import PractitionerChartRights
@@ -105,7 +103,6 @@ class PatientProtections:
         self, data_keys: DataKeyStore, policy: ProtectionPolicy = "closed", wall_ms: Callable[[], int] = lambda: 0
     ) -> None:
         """Store them with the data keys, so that every backup has them."""
-        self._data_keys = data_keys
         self._rows = PROTECTIONS.open(data_keys)
         self._wall_ms = wall_ms
         self.policy = policy
@@ -226,8 +223,6 @@ class PatientProtections:
 
     def _keep(self, marks: Iterable[ProtectionFlag]) -> None:
         for mark in marks:
-            if mark.is_set and mark.reason.startswith(OPT_OUT):
-                mark_store(self._data_keys, OPT_OUT_MARK)
             before = self._read(mark.mrn)
             # Sorted by MRN, reason and time, so the newest flag of each reason stays.
             newest = {(each.mrn, each.reason): each for each in sorted([*before, mark])}

@@ -20,8 +20,6 @@ from node.hospital.supply_chain.serials import LedgerUnitId
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.hospital.vault.lru_cache import BoundedCache
-from node.hospital.vault.release_guard import RECIPIENT_MARK
-from node.hospital.vault.store_marks import mark_store
 from node.hospital.vault.table_rules import BY_PATIENT, NO_NAMES, Import, Keep, Key, Merger, With
 from node.hospital.vault.tables import Table
 
@@ -144,7 +142,6 @@ class RecipientStore:
 
     def __init__(self, data_keys: DataKeyStore) -> None:
         self.changing = RLock()
-        self._data_keys = data_keys
         self._items = _PACKS.open(data_keys)
         self._groups = _LOTS.open(data_keys)
         self._serials = _SERIALS.open(data_keys)
@@ -160,9 +157,6 @@ class RecipientStore:
     ) -> list[GivenItem]:
         """Change entries in one transaction. Return the new ones with their positions."""
         with self.changing, self._items.transaction():
-            if add or update:
-                # From now on, releases that would tell the wrong patients refuse the store (``vault.release_guard``).
-                mark_store(self._data_keys, RECIPIENT_MARK)
             for item in (*add, *update, *remove):
                 self._cached.pop(_group_of(item).key)
             for item in remove:

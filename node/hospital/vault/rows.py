@@ -44,8 +44,8 @@ SCHEMA = FileSchema(
     pragmas=("wal_autocheckpoint = 8192", "cache_size = -16384", "secure_delete = FAST"),
     # With 4 KiB, a page has room for only one record of a usual size.
     page_bytes=8192,
-    # The highest version that ``release_guard`` sets, so that older releases refuse the store. Raise both together.
-    marked_version=5,
+    # Versions 0 to 6 have the same tables. The number stops the releases that would misread the rows.
+    migrations=[lambda _: None] * 6,
 )
 
 # --- Names and rows ---------------------------------------------------------------------------------------------------

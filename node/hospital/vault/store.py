@@ -46,7 +46,6 @@ from node.hospital.vault.errors import (
     VaultUnreachableError,
 )
 from node.hospital.vault.folder import shred_files
-from node.hospital.vault.release_guard import may_change_schema_version, required_schema_version, update_schema_version
 from node.hospital.vault.rows import (
     BLOB,
     NAME,
@@ -325,11 +324,6 @@ class CustodyStore:
                 return (files and files.reader.execute("SELECT max(slot) FROM items").fetchone()[0]) or 0
 
         return self._repairing(read)
-
-    def required_schema_version(self) -> int:
-        """Return 0 unless the store has rows that some older release would not respect."""
-        with self._for_reading() as files:
-            return required_schema_version(files.reader, files.keys) if files else 0
 
     def rows_written_after(self, kind: str, after: int) -> Iterator[tuple[int, str, bytes]]:
         """Yield slot, name and content of the intact rows of a kind that were written after a slot, in that order."""
@@ -740,8 +734,6 @@ def _commit(
             database.executemany("INSERT OR IGNORE INTO dead VALUES (?)", old)
             database.executemany("DELETE FROM items WHERE slot = ?", old)
         database.executemany("INSERT INTO items VALUES (?, ?, ?)", rows)
-        if may_change_schema_version(changes):
-            update_schema_version(database, keys)
         if not sync:
             return
         commits = read_store_metadata(database, "commits") + 1

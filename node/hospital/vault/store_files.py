@@ -34,7 +34,6 @@ from node.hospital.vault.errors import (
 )
 from node.hospital.vault.folder import shred_files, translate_disk_errors
 from node.hospital.vault.mounts import MARKER, MARKER_TEXT, ROW_KEYS, UNPACKED_KEYS, MountGuard, mount_guards
-from node.hospital.vault.release_guard import update_schema_version
 from node.hospital.vault.rows import (
     BLOB,
     DATABASE,
@@ -175,7 +174,6 @@ def bind_database_to_key_file(database: sqlite3.Connection, keys: RowKeyFile) ->
     with database:
         for name, value in (("identity", keys.identity), ("commits", commits), ("overwritten", 0)):
             write_store_metadata(database, name, value)
-        update_schema_version(database, keys)
     keys.write_commit_count(commits)
     keys.sync()
 

@@ -18,7 +18,6 @@ from typing import Any
 from nacl.utils import random
 
 from node.hospital.vault.errors import DatabaseDamagedError, RowDamagedError
-from node.hospital.vault.release_guard import update_schema_version
 from node.hospital.vault.rows import (
     FIRST_SLOT,
     NAMES_KEY,
@@ -126,7 +125,6 @@ def rebuild_database(paths: StorePaths) -> None:
             new.execute("PRAGMA journal_mode = OFF")
             with new:
                 _Salvage(old, new, keys).run()
-                update_schema_version(new, keys)
             new.backup(old)
     finally:
         _remove(path)

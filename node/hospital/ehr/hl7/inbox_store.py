@@ -11,9 +11,7 @@ from node.formats.fhir.mrn import normalise_mrn
 from node.hospital.ehr.hl7.errors import INVALID, NO_MRN
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError
-from node.hospital.vault.release_guard import INBOX, OPT_OUT_MARK
 from node.hospital.vault.store import deferred_fsync
-from node.hospital.vault.store_marks import mark_store
 from node.hospital.vault.table_rules import BY_MRN, Drop, Erase, ForgottenPatient, Import, Key, Merge, Merger
 from node.hospital.vault.tables import Table, ValueFamily
 
@@ -110,7 +108,7 @@ def _adopt_as_gaps(merger: Merger) -> None:
 
 _BY_MESSAGE = Key[bytes]("digest of a message")
 ENTRIES = Table(
-    INBOX,
+    "inbox",
     _BY_MESSAGE,
     InboxEntry,
     content="the MRNs and the state of an HL7 v2 message that is not carried out yet",
@@ -145,7 +143,6 @@ class InboxStore:
     """The messages in one hospital's inbox."""
 
     def __init__(self, data_keys: DataKeyStore) -> None:
-        self._data_keys = data_keys
         self._entries = ENTRIES.open(data_keys)
         self._messages = MESSAGES.open(data_keys)
 
@@ -179,8 +176,6 @@ class InboxStore:
 
     def update(self, entry: InboxEntry) -> None:
         """Store a changed entry."""
-        if entry.opts_out:
-            mark_store(self._data_keys, OPT_OUT_MARK)
         self._entries.put(entry.id.encode(), entry)
 
     def remove(self, entry: InboxEntry) -> None:

@@ -29,8 +29,6 @@ from node.hospital.records.store.derivation_rules import SourceFactStatement
 from node.hospital.records.store.identity_index import FACTS
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError
-from node.hospital.vault.release_guard import DERIVED_MARK, EXCERPT_MARK, ORDER_MARK, QUOTATION_MARK, RETRACTION_MARK
-from node.hospital.vault.store_marks import mark_store
 from node.hospital.vault.table_rules import BY_RECORD, NO_NAMES, PART_OF_RECORD, Import, Key, Merger, With
 from node.hospital.vault.tables import MARK, ValueFamily
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry
@@ -197,8 +195,6 @@ class DerivationTable:
 
     def store_original(self, first: bytes, converted: SourceConversionState) -> None:
         """Replace the conversion of a record."""
-        if converted.retractions:
-            mark_store(self._data_keys, RETRACTION_MARK)
         _ORIGINALS.open(self._data_keys).put(first, converted)
 
     def find_history(self, name: str) -> ClinicalFactHistory | None:
@@ -211,14 +207,6 @@ class DerivationTable:
 
     def store_history(self, *histories: ClinicalFactHistory) -> None:
         """Replace the statements about some facts."""
-        if histories:
-            mark_store(self._data_keys, DERIVED_MARK)
-        if any(is_excerpt_name(each.name) for each in histories):
-            mark_store(self._data_keys, EXCERPT_MARK)
-        if any(each.name.startswith(ORDER_HISTORY) for each in histories):
-            mark_store(self._data_keys, ORDER_MARK)
-        if any(each.quoted for history in histories for each in history.statements):
-            mark_store(self._data_keys, QUOTATION_MARK)
         for history in histories:
             HISTORIES.open(self._data_keys).put(self._data_keys.digest(history.name), history)
 

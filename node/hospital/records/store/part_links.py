@@ -19,8 +19,6 @@ from caretrace.protocol.declaring import StateReader
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, VaultError
 from node.hospital.vault.lru_cache import BoundedCache
-from node.hospital.vault.release_guard import LINK_PAGE_MARK
-from node.hospital.vault.store_marks import mark_store
 from node.hospital.vault.table_rules import BY_PATIENT, Import, Keep, Key, Merger
 from node.hospital.vault.tables import ValueFamily
 from node.ledger.contracts.record_state import load_versions
@@ -166,7 +164,6 @@ def store_whole_part_links(data_keys: DataKeyStore, patient: bytes, links: Itera
         if len(row) >= PAGE_LINKS:
             page = random(32)
             LINK_PAGES.open(data_keys).put(page, row)
-            mark_store(data_keys, LINK_PAGE_MARK)
             row = ((_PAGE, page),)
         NEWEST_LINKS.open(data_keys).put(patient, row)
         data_keys.patients_with_copies.touch(patient)

@@ -1,7 +1,6 @@
 """A patient has told north that she wants no sharing. South admits her."""
 
 import time
-from contextlib import closing
 from unittest.mock import patch
 
 import pytest
@@ -10,7 +9,6 @@ from node.hospital.ehr import worklist
 from node.hospital.ehr.fhir import directory, sync
 from node.hospital.ehr.fhir.checks import check_name_and_birth_search
 from node.hospital.people.partial_refusals import KEPT_MAX
-from node.hospital.vault.rows import SCHEMA
 from node.settings.config import EhrSettings
 from tests.support.mock_ehr import opt_out, outcome
 from tests.support.story import DAY_S
@@ -349,18 +347,6 @@ async def test_one_kind_of_task_cannot_hide_the_others(north, south):
 
     with patch.object(worklist, "TASKS_SHOWN", 3):
         assert [task["kind"] for task in await north.tasks()] == ["refusal", "refusal", "unclear_opt_out"]
-
-
-@in_region
-async def test_only_an_opt_out_on_a_named_form_makes_the_store_too_new_for_release_0_11(north, south):
-    connect(north, south, forms=FORMS)
-    versions = []
-    for choice in (con("HIE", "R"), con("HIE OPT OUT", "A")):
-        await state_in_turn(north, "101", choice)
-        with closing(SCHEMA.open_read_only(north.node.data_keys.store.place.database)) as database:
-            versions += database.execute("PRAGMA user_version").fetchone()
-
-    assert versions == [4, 5]
 
 
 OPT_OUT_FORM = {"policyRule": None, "provision": None, "policy": [{"uri": "urn:north:no-sharing"}]}

@@ -47,10 +47,6 @@ async def keep_private_and_admit(north, south, partners_of_south, *, is_north_do
     return east
 
 
-def is_too_new_for_release_0_10(site):
-    return site.node.data_keys.store.required_schema_version() > 3
-
-
 def without_third_hospitals():
     """What release 0.10.0 does: nobody asks further, and nobody names a match."""
     return (
@@ -68,7 +64,6 @@ async def test_a_matched_chart_withholds_sensitive_records_until_its_partners_an
 
     assert await east.see("301", DIAGNOSIS) == WITHHELD
     assert south.chart("901") in north.node.ehr.index.person_of(north.chart("101")).auditable
-    assert not is_too_new_for_release_0_10(south)
 
 
 @pytest.mark.parametrize(("has_private_topic", "afterwards"), [(True, WITHHELD), (False, EVERYTHING)])
@@ -82,7 +77,6 @@ async def test_while_the_readers_partner_is_down_only_that_reader_waits_for_sens
     await south.report("A01", "901")
     assert await east.see("301", DIAGNOSIS) == [*WITHHELD, "source.matching"]
     assert "Infection" in await south.see("901", DIAGNOSIS)
-    assert not is_too_new_for_release_0_10(south)
 
     north.start()
 
@@ -95,7 +89,6 @@ async def test_a_named_match_restricts_a_chart_without_partners_until_a_desk_say
     east = await keep_private_and_admit(north, south, ())
     assert await east.see("301", DIAGNOSIS) == WITHHELD
     assert south.node.ehr.index.person_of(south.chart("901")).same == (east.chart("301"),)
-    assert is_too_new_for_release_0_10(south)
 
     site, mrn = {"east": (east, "301"), "south": (south, "901")}[desk]
     charts = {"patient": encode_did(site.chart(mrn)), "other": encode_did(north.chart("101"))}

@@ -136,7 +136,6 @@ class FullHospital(Merger):
             "copydue": (bytes(8), {}),
             "cutoff": (ANY_ID, {}),
             "denied topics ": (self.record, {}),
-            "derived": (b"\x00", {}),
             "index": (PIA.key, {}),
             "login": (ANY_ID, {}),
             "loginclue": (ANY_ID, {}),
