@@ -1,14 +1,14 @@
-"""Programs that were written for an earlier release keep working: nothing that was offered is gone or accepts less."""
+"""Programs that follow the manual of the previous release keep working, or get an upgrade step."""
 
 import re
 
 from tests.compatibility.record_interface import declared_by
 from tests.compatibility.recorded_interface import (
     DECLARED,
-    DELIBERATE,
     EVERY_COMMAND,
     SLOW_COMMANDS,
-    extended,
+    UPGRADE_STEPS,
+    is_within,
     load,
     losses,
     unexplained,
@@ -16,7 +16,7 @@ from tests.compatibility.recorded_interface import (
 from tests.support.source_tree import ROOT
 
 
-def test_everything_that_the_program_offered_is_still_there() -> None:
+def test_everything_that_the_previous_release_showed_is_still_there_or_has_an_upgrade_step() -> None:
     recorded = load(DECLARED)
     current = declared_by(ROOT, recorded["exit codes"]["refusals"])
 
@@ -32,7 +32,11 @@ def test_the_answers_of_every_command_and_route_are_recorded_or_it_says_why_not(
     recorded = {name for each in answers for name in (*each["commands"], *each["routes"])}
     left_out = dict(re.findall(r"^not run: (.+?): (.+)$", lines, re.MULTILINE))
 
-    assert (answering | set(declared["routes"])) - recorded == set(left_out)
+    promised = {f"commands > {name}" for name in answering} | {f"routes > {name}" for name in declared["routes"]}
+    missing = [place for place in promised if place.partition(" > ")[2] not in {*recorded, *left_out}]
+
+    assert [place for place in missing if not is_within(place, load(UPGRADE_STEPS))] == []
+    assert recorded & set(left_out) == set()
 
 
 def test_an_option_may_accept_more_but_not_less() -> None:
@@ -56,16 +60,16 @@ def test_an_option_may_accept_more_but_not_less() -> None:
     ]
 
 
-def test_an_update_of_the_record_adds_and_never_removes() -> None:
-    recorded = {"codes": {"a.gone": 1}, "variables": ["OLD"], "--limit": {"takes": "integer"}}
-    current = {"codes": {"a.new": 2}, "variables": ["NEW"], "--limit": {"takes": "text"}}
+def test_an_upgrade_step_covers_the_parts_of_its_place_and_no_neighbour() -> None:
+    changed = ["commands > caretrace status > peers"]
+    places = [f"commands > caretrace status > {each}" for each in ("peers", "peers[].name", "peers_of", "height")]
 
-    assert extended(recorded, current) == {
-        "codes": {"a.gone": 1, "a.new": 2},
-        "variables": ["OLD", "NEW"],
-        "--limit": {"takes": "integer"},
-    }
+    assert [is_within(place, changed) for place in places] == [True, True, False, False]
 
 
-def test_every_deliberate_change_gives_its_reason() -> None:
-    assert [place for place, reason in load(DELIBERATE).items() if not reason] == []
+def test_users_are_told_of_every_change_that_breaks_a_program() -> None:
+    steps = "\n".join((ROOT / page).read_text("utf-8") for page in ("CHANGELOG.md", "docs/upgrading.md"))
+
+    untold = {place: words for place, words in load(UPGRADE_STEPS).items() if not words or words not in steps}
+
+    assert untold == {}, "CHANGELOG.md or docs/upgrading.md needs a step with these words"

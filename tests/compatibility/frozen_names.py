@@ -1,7 +1,7 @@
 """The Python names that leave the program: in ``/openapi.json``, and as tags and fields of encoded structs.
 
-A rename of one passes the type checker, but breaks generated clients, stored data or peers of another release.
-Before a release, ``python -m tests.compatibility.frozen_names`` adds the new names to the records.
+A rename of one passes the type checker, but breaks generated clients, stored data or peers of the previous release.
+After a release, ``python -m tests.compatibility.frozen_names`` records its names. It never drops a struct.
 """
 
 from collections.abc import Iterator
@@ -99,6 +99,6 @@ def lost_layouts(current: set[StructLayout]) -> set[str]:
 
 
 if __name__ == "__main__":
-    _write(OPERATIONS, recorded(OPERATIONS) | operations())
-    _write(SCHEMAS, recorded(SCHEMAS) | schema_names())
+    _write(OPERATIONS, operations())
+    _write(SCHEMAS, schema_names())
     _write(STRUCTS, lost_layouts(layouts := struct_layouts()) | set(map(str, layouts)))

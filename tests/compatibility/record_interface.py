@@ -1,11 +1,10 @@
 #!/usr/bin/env python3
-"""Records the interface of a checkout of CareTrace that has its environment in .venv.
+"""Records the interface of a release, from a checkout that has its environment in .venv. Run it after each release.
 
-    record_interface.py --update               adds what this checkout declares and is not recorded yet
-    record_interface.py --update --answers     adds also the fields of all answers, which takes some minutes
-    record_interface.py CHECKOUT --answers     begins anew, from a checkout of the first release
+    record_interface.py [CHECKOUT]              what it declares: commands, exit codes, routes, settings, variables
+    record_interface.py [CHECKOUT] --answers    also the fields of all answers, which takes some minutes
 
-An update never removes anything.
+Then empty upgrade_steps.json. Refusal codes and variables are recorded only if the release's manual names them.
 """
 
 import argparse
@@ -26,7 +25,6 @@ from tests.compatibility.recorded_interface import (  # noqa: E402
     FOLDER,
     SLOW_COMMANDS,
     Json,
-    extended,
     load,
     save,
 )
@@ -36,17 +34,24 @@ from tests.compatibility.typed_session import type_session  # noqa: E402
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("checkout", type=Path, nargs="?", default=ROOT, help="whose interface")
-    parser.add_argument("--update", action="store_true", help="add what is new, and remove nothing")
     parser.add_argument("--answers", action="store_true", help="also type every command, and record the answers")
     wanted = parser.parse_args()
     checkout = wanted.checkout.resolve()
-    if checkout == ROOT and not wanted.update:
-        parser.error("name the checkout of the first release, or use --update")
-    found = {DECLARED: declared_by(checkout)}
+    save(DECLARED, shown_in_manual(declared_by(checkout), checkout))
     if wanted.answers:
-        found |= {lines.with_suffix(".json"): answered_by(checkout, lines) for lines in (EVERY_COMMAND, SLOW_COMMANDS)}
-    for path, current in found.items():
-        save(path, extended(load(path), current) if wanted.update else current)
+        for lines in (EVERY_COMMAND, SLOW_COMMANDS):
+            save(lines.with_suffix(".json"), answered_by(checkout, lines))
+
+
+def shown_in_manual(declared: Json, checkout: Path) -> Json:
+    """Leave out the codes and variables that no page names. The reference lists all commands, routes and settings."""
+    pages = [checkout / "README.md", *(checkout / "docs").rglob("*.md")]
+    manual = "\n".join(page.read_text(encoding="utf-8") for page in pages if page.parent.name != "adr")
+    refusals = {code: status for code, status in declared["exit codes"]["refusals"].items() if code in manual}
+    return declared | {
+        "exit codes": declared["exit codes"] | {"refusals": refusals},
+        "variables": [name for name in declared["variables"] if name in manual],
+    }
 
 
 def declared_by(checkout: Path, codes: Iterable[str] = ()) -> Json:

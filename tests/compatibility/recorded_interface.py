@@ -1,7 +1,10 @@
-"""Compares the recorded interface with that of another program, and adds to the record what is new.
+"""Compares the recorded interface of the previous release with that of today's program.
 
 A record is a tree of names. What a user gives, such as an option, is a leaf with the key ``takes``; it may accept more
-than before, never less. Everything else that is recorded must still be there as it was.
+than before, never less. Everything else that is recorded must still be there as it was, unless it has an upgrade step.
+Additions need no change of a record.
+
+A *place* is a path in that tree, such as ``commands > caretrace status > options > --node``.
 """
 
 import json
@@ -16,8 +19,9 @@ DECLARED = FOLDER / "interface.json"
 EVERY_COMMAND = FOLDER / "every_command.txt"
 SLOW_COMMANDS = FOLDER / "slow_commands.txt"
 """Lines for ``typed_session``; the fields of their answers are recorded in the JSON file of the same name."""
-DELIBERATE = FOLDER / "deliberate_changes.json"
-HOW_TO_GO_ON = "Restore it, or give the reason of a correction in tests/compatibility/deliberate_changes.json."
+UPGRADE_STEPS = FOLDER / "upgrade_steps.json"
+"""For each place that was changed on purpose, some words of the step that CHANGELOG.md or docs/upgrading.md gives."""
+HOW_TO_GO_ON = "Restore it, or write an upgrade step and quote it in tests/compatibility/upgrade_steps.json."
 
 
 def load(path: Path) -> Json:
@@ -38,10 +42,15 @@ def written(value: Any, indent: str = "") -> str:
     return "{\n" + ",\n".join(lines) + f"\n{indent}}}"
 
 
+def is_within(place: str, changed: Iterable[str]) -> bool:
+    """Tell whether a place is one of the changed ones, or a part of one, such as an option or a field's field."""
+    return any(place == each or place.startswith((f"{each} > ", f"{each}.", f"{each}[]")) for each in changed)
+
+
 def unexplained(lost: Iterable[tuple[str, str]]) -> str:
-    """Return what no longer works as recorded, a line for each place, except for deliberate changes."""
-    deliberate = load(DELIBERATE)
-    lines = [f"{place}: {what}" for place, what in lost if place not in deliberate]
+    """Return what no longer works as recorded and has no upgrade step, a line for each place."""
+    changed = load(UPGRADE_STEPS)
+    lines = [f"{place}: {what}" for place, what in lost if not is_within(place, changed)]
     return "\n".join([*lines, HOW_TO_GO_ON]) if lines else ""
 
 
@@ -88,13 +97,3 @@ def narrowed(recorded: Json, current: Json) -> Iterator[str]:
         yield f"accepts no less than {current['min']} now"
     if "max" in current and current["max"] < recorded.get("max", float("inf")):
         yield f"accepts no more than {current['max']} now"
-
-
-def extended(recorded: Any, current: Any) -> Any:
-    """Return the record with what is new; nothing that is recorded is removed or altered."""
-    if isinstance(recorded, dict) and isinstance(current, dict) and "takes" not in recorded:
-        new = {name: each for name, each in current.items() if name not in recorded}
-        return {name: extended(each, current.get(name)) for name, each in recorded.items()} | new
-    if isinstance(recorded, list) and isinstance(current, list):
-        return [*recorded, *(each for each in current if each not in recorded)]
-    return recorded

@@ -5,7 +5,8 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility.answer_fields import answered_fields, lost_fields
-from tests.compatibility.recorded_interface import DECLARED, EVERY_COMMAND, SLOW_COMMANDS, load, unexplained
+from tests.compatibility.record_interface import declared_by
+from tests.compatibility.recorded_interface import EVERY_COMMAND, SLOW_COMMANDS, load, unexplained
 from tests.compatibility.typed_session import type_session
 from tests.support.source_tree import ROOT
 
@@ -17,7 +18,7 @@ def test_answers_have_all_fields_that_they_had(lines: Path, tmp_path_factory: py
     # A short name: the path of a Unix socket has 107 bytes.
     session = type_session(lines, ROOT, tmp_path_factory.mktemp("a"))
 
-    current = answered_fields(session, load(DECLARED))
+    current = answered_fields(session, declared_by(ROOT))
 
     assert unexplained(lost_fields(load(lines.with_suffix(".json")), current)) == ""
 

@@ -1,13 +1,16 @@
-"""Generated clients, stored data and peers of other releases rely on names that look free to change."""
+"""Generated clients, stored data and peers of the previous release rely on names that look free to change."""
 
 import pytest
 
 from tests.compatibility import frozen_names
 from tests.compatibility.frozen_names import StructLayout, recorded
+from tests.compatibility.recorded_interface import unexplained
 
 
 def test_released_operations_keep_their_tag_and_id() -> None:
-    assert recorded(frozen_names.OPERATIONS) - frozen_names.operations() == set()
+    gone = recorded(frozen_names.OPERATIONS) - frozen_names.operations()
+
+    assert unexplained((f"operations > {each}", "is gone") for each in gone) == ""
 
 
 def test_each_operation_has_a_tag() -> None:
@@ -15,13 +18,15 @@ def test_each_operation_has_a_tag() -> None:
 
 
 def test_released_openapi_schemas_keep_their_names() -> None:
-    assert recorded(frozen_names.SCHEMAS) - frozen_names.schema_names() == set()
+    gone = recorded(frozen_names.SCHEMAS) - frozen_names.schema_names()
+
+    assert unexplained((f"schemas > {each}", "is gone") for each in gone) == ""
 
 
 def test_released_structs_keep_their_tags_and_encoded_fields() -> None:
     assert frozen_names.lost_layouts(frozen_names.struct_layouts()) == set(), (
         "Keep the encoded name with msgspec.field(name=...). Edit a line of structs.txt only to rename its class "
-        "or a field of an array, or if the struct is never stored or sent."
+        "or a field of an array, or if no release has stored the struct and the previous one does not need it."
     )
 
 

@@ -40,6 +40,8 @@ RELEASE_0_11 = "8e62e5af7"
 """Release 0.11.1, the last program that knows no more than protocol version 6."""
 RELEASE_0_12 = "c2f9bd68e"
 """Release 0.12.1. Its responses do not say how current they are, and it knows no more than protocol version 7."""
+RELEASE_0_13 = "65d1e874b"
+"""Release 0.13.2, the previous one: its nodes work beside today's."""
 COMMITS = {
     VERSION_0: "77cfba0e92bca8d1bb9028284cd93a01c87f7a30",
     VERSION_1: "cfeebc1ae8c856768b24d04a1221b677c4d68e71",
@@ -53,6 +55,7 @@ COMMITS = {
     RELEASE_0_10: "71fb91500c9197571884e25ade1bdd4b838f428c",
     RELEASE_0_11: "8e62e5af768fbaf1822f3081dcdc147c8fca9f31",
     RELEASE_0_12: "c2f9bd68ed291885c88689355f83af38c6e1ae8f",
+    RELEASE_0_13: "65d1e874b174f461cf5bcc430053aabb1cd1deb2",
 }
 
 

@@ -17,7 +17,7 @@ from node.servers.api.app import ROUTE_GROUPS, create_app
 from node.servers.api.routes import routes_of
 from node.servers.token_socket.routes import TokenSocketRoutes, create_own_app
 from tests.compatibility.answer_fields import ABSENT
-from tests.compatibility.recorded_interface import EVERY_COMMAND, SLOW_COMMANDS, load
+from tests.compatibility.recorded_interface import EVERY_COMMAND, SLOW_COMMANDS, UPGRADE_STEPS, is_within, load
 from tests.support.operated_nodes import operated
 from tests.support.required_programs import require_program
 
@@ -150,12 +150,17 @@ def test_each_struct_has_a_name_of_its_own_for_generated_classes(document: Docum
 def test_every_recorded_field_of_an_answer_is_in_its_schema_with_its_types(node: Document) -> None:
     wrong = []
     compared = 0
+    changed = load(UPGRADE_STEPS)
     for lines in (EVERY_COMMAND, SLOW_COMMANDS):
         for name, recorded in load(lines.with_suffix(".json"))["routes"].items():
+            if is_within(f"routes > {name}", changed):
+                continue
             schemas = [each for each in node.answers(name) if each.get("type") != "string"]
             if not schemas:
                 continue
             for path, types in recorded["answered"].items():
+                if is_within(f"routes > {name} > answered > {path}", changed):
+                    continue
                 described = node.types_at(schemas, path)
                 compared += described is not None
                 if described is not None and path != "schema" and not {*types.split(" or ")} <= {*described, ABSENT}:
