@@ -424,14 +424,15 @@ class ConnectionAcceptor:
         scope = trio.CancelScope()
         self._handshakes[tcp] = scope
         if len(self._handshakes) > self._limits.handshakes_max:
-            next(iter(self._handshakes.values())).cancel()
+            # Forget it at once: in a burst, the next connection arrives before its task has ended.
+            self._handshakes.pop(next(iter(self._handshakes))).cancel()
         try:
             with scope:
                 return await self._transport.shake_hands(tcp, None, self._is_welcome)
         except ConnectError as error:
             logger.debug("refused a connection from %s: %s", tcp.get_remote_address(), error)
         finally:
-            del self._handshakes[tcp]
+            self._handshakes.pop(tcp, None)
         self._traffic.refused_strangers += 1
         return None
 

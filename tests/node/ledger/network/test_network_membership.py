@@ -278,6 +278,20 @@ async def test_strangers_that_say_nothing_make_room_for_those_who_do() -> None:
             await stream.close()
 
 
+async def test_a_burst_of_silent_connections_leaves_only_as_many_as_may_shake_hands() -> None:
+    everyone = members("ada", "ben")
+    ada = make_node(everyone[0], everyone, NetworkLimits(handshakes_max=4, handshake_s_max=600))
+    _, _, host, _, port, *_ = str(everyone[0].address).split("/")
+    async with running(ada, meshed=False):
+        # The node does not run between these calls, so it finds them all waiting.
+        burst = [socket.create_connection((host, int(port))) for _ in range(40)]
+        try:
+            await until(lambda: ada.network.traffic.refused_strangers == 36)
+        finally:
+            for connection in burst:
+                connection.close()
+
+
 async def test_a_quiet_connection_stays() -> None:
     everyone = members("ada", "ben")
     ada, ben = nodes = [make_node(member, everyone, NetworkLimits(ping_interval_s=0.05)) for member in everyone]
