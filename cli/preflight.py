@@ -87,14 +87,27 @@ def is_node_answering(home: Home) -> bool:
     return True
 
 
-def find_stop_risks(home: Home) -> Iterator[Risk]:
-    """Yield what stopping a home's running node would break. A node that hangs can always be stopped."""
+def find_stop_risks(home: Home, *, with_outage: bool = False) -> Iterator[Risk]:
+    """Yield what stopping a home's running node would break. A node that hangs can always be stopped.
+
+    An outage that has begun already counts only ``with_outage``, because a restart may be its cure.
+    """
     try:
         status = fetch_local_status(home)
     except (CareTraceError, ConfigError) as error:
         yield Risk("node.not_reachable", Severity.NOTICE, f"whether the network needs this node is unknown: {error}")
     else:
         yield from find_quorum_risks(status, status.name)
+        if with_outage:
+            yield from find_outage_risks(status)
+
+
+def find_outage_risks(status: Status) -> Iterator[Risk]:
+    """Yield a risk if the node is a validator of a network that has lost its quorum."""
+    quorum = status.quorum
+    if status.name in status.validators and quorum.have < quorum.need:
+        what = f"the ledger has halted with {quorum.have} of {quorum.need} votes, and may need {status.name} to go on"
+        yield Risk("network.stopped", Severity.NOTICE, what, "wait until all validators vote again")
 
 
 def find_environment_risks(home: Home) -> Iterator[Risk]:

@@ -83,7 +83,7 @@ def _stop_gateway_and_service(home: Home) -> bool:
 
 
 def _report_risks(home: Home, pid: int | None) -> CommandResult:
-    risks = list(find_stop_risks(home)) if pid else []
+    risks = list(find_stop_risks(home, with_outage=True)) if pid else []
     listed = [{"code": each.code, "what": each.what, "do": each.remedy} for each in risks]
     fields = {"home": str(home.path), "pid": pid, "safe": not risks, "risks": listed}
     if not risks:

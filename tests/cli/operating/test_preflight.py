@@ -14,7 +14,14 @@ from caretrace.client import http
 from caretrace.client.errors import Exit, RefusedError
 from caretrace.keys.keyfile import create_key_file, new_secrets
 from cli.home import chown_new_files_to_owner
-from cli.preflight import Risk, Severity, find_quorum_risks, find_rekey_risks, warn_or_refuse_on_risks
+from cli.preflight import (
+    Risk,
+    Severity,
+    find_outage_risks,
+    find_quorum_risks,
+    find_rekey_risks,
+    warn_or_refuse_on_risks,
+)
 from cli.service import find_stored_passphrase
 from node.settings.home import Home
 from tests.support.service_user_homes import SERVICE, not_of_service, only_for_root
@@ -37,6 +44,13 @@ def test_the_last_vote_of_a_quorum_is_needed_although_all_members_are_connected(
 @pytest.mark.parametrize("voters", [NAMES, ["east", "south", "west"], ["east", "north"]])
 def test_a_node_may_stop_if_that_changes_nothing_for_the_ledger(voters: list[str]) -> None:
     assert list(find_quorum_risks(status_of_north(voters), "north")) == []
+
+
+@pytest.mark.parametrize(
+    ("voters", "is_risk"), [(NAMES, False), (NAMES[:3], False), (["east", "north"], True), (["east"], True)]
+)
+def test_a_network_without_a_quorum_cannot_spare_a_validator(voters: list[str], is_risk: bool) -> None:
+    assert [each.code for each in find_outage_risks(status_of_north(voters))] == ["network.stopped"] * is_risk
 
 
 @pytest.mark.parametrize(
