@@ -138,6 +138,12 @@ class DiskFailedError(DatabaseError):
     code = "disk.failed"
 
 
+class TooManyFilesError(DatabaseError):
+    """The process or the system has as many files and connections open as it may."""
+
+    code = "files.too_many"
+
+
 DISK_ERRORS: dict[int, type[DatabaseError]] = {
     errno.EDQUOT: DiskFullError,
     errno.ENOSPC: DiskFullError,
@@ -147,8 +153,10 @@ DISK_ERRORS: dict[int, type[DatabaseError]] = {
     errno.ENXIO: DiskFailedError,
     errno.EROFS: DiskFailedError,
     errno.ESTALE: DiskFailedError,
+    errno.EMFILE: TooManyFilesError,
+    errno.ENFILE: TooManyFilesError,
 }
-"""The system's errors that blame the disk, whichever file meets them first."""
+"""The system's errors that blame the disk or a limit, whichever file meets them first."""
 
 
 def translate_leveldb_error(error: plyvel.Error, area: str) -> DatabaseError:
