@@ -278,14 +278,21 @@ def commit(
         CareTraceError: the node or the ledger refused it, or it was not committed in time.
         ReceiptError: the receipt does not verify.
     """
-    seeds = [secrets["signing"]]
-    if with_seed is not None:
-        seeds.append(with_seed)
+    started = time.monotonic()
+    seeds = [secrets["signing"]] if with_seed is None else [secrets["signing"], with_seed]
+    return await_commit(session, sign_and_send(session, key, seeds, method, arguments), started)
+
+
+def sign_and_send(session: Session, key: Key, seeds: Sequence[bytes], method: str, arguments: Value) -> str:
+    """Sign a transaction with a person's decrypted keys, send it, and return its id.
+
+    Raises:
+        CareTraceError: the node refused it.
+    """
     signers = [public_key_of(seed) for seed in seeds]
     body = encode_transaction_body(session, session.member_of(encode_did(key.did)), signers, method, arguments)
-    started = time.monotonic()
     send(session, body, [sign_body(body, seed) for seed in seeds])
-    return await_commit(session, transaction_id(body).hex(), started)
+    return transaction_id(body).hex()
 
 
 def commit_each(

@@ -39,6 +39,22 @@ def test_a_known_outage_refuses_an_emergency_unsigned_queues_a_revocation_and_is
     assert "already_open" not in network.ask(*EMERGENCY)
 
 
+def test_a_record_is_read_again_in_an_outage_and_its_confirmation_waits_at_the_node(network, tmp_path):
+    network.ask(*GRANT)
+    (tmp_path / "note.txt").write_text("Allergic to penicillin.")
+    record = network.ask("record", "add", str(tmp_path / "note.txt"), "--patient", "pia", *NORTH)["record"]
+    get = ("record", "get", record, "--out", str(tmp_path / "copy.txt"), *AS_BEN)
+    access = network.ask(*get, "--purpose", "TREAT")["access"]
+    (tmp_path / "copy.txt").unlink()
+    network.chain.is_holding = True
+    network.why_not_ready.append(KNOWN_OUTAGE)
+
+    again = network.ask(*get, "--access", access, "--timeout", "3600")
+
+    assert again["not_confirmed"] == "tx.not_committed"
+    assert [held.method.name for held in network.chain.held] == ["access.received"]
+
+
 @pytest.mark.parametrize("fate", ["committed", "lost", "expired"])
 def test_another_try_reuses_an_undecided_emergency_until_that_expires(network, fate):
     network.chain.is_holding = True
