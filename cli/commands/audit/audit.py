@@ -997,14 +997,11 @@ def _statement(who: str, trail: VerifiedTrail) -> str:
     until = f"until {_moment(trail.time_ms)}"
     if trail.is_complete:
         return f"Proved: the trail of {who} is complete {until}."
-    if trail.is_cut:
-        earlier = "\nThis node lacks the blocks of earlier entries. Ask the node of another member."
-    else:
-        earlier = "" if trail.proof.skipped else f"\n{_SINGLY.format('earlier ')}"
+    earlier = "" if trail.proof.skipped else f"\n{_SINGLY.format('earlier ')}"
     if trail.since_ms is not None:
         return f"Proved: the trail of {who} is complete since {_moment(trail.since_ms)}, {until}.{earlier}"
     if trail.is_cut:
-        return f"Nothing was proved about the trail of {who}.{earlier}"
+        return f"Nothing was proved about the trail of {who}."
     return f"Proved: the trail of {who} has no entry since protocol version 3 began, {until}.{earlier}"
 
 
