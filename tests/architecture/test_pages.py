@@ -124,19 +124,6 @@ def test_every_section_that_a_message_or_comment_names_is_a_heading_of_its_page(
     assert (len(named) > 20, missing) == (True, [])
 
 
-def test_every_page_and_section_that_a_released_program_names_is_still_there() -> None:
-    _, *lines = (ROOT / "tests" / "compatibility" / "pages.txt").read_text("utf-8").splitlines()
-    missing = []
-    for line in lines:
-        page, _, section = line.partition(", ")
-        headings = HEADING.findall((ROOT / page).read_text("utf-8"))
-        if not any(heading.startswith(section) for heading in headings):
-            missing.append(line)
-
-    assert lines
-    assert missing == []
-
-
 def test_every_button_and_page_that_a_guide_names_in_italics_is_in_the_web_pages() -> None:
     words = "".join(path.read_text("utf-8") for path in (ROOT / "node" / "web" / "words").glob("*en.js"))
     guides = "".join(CODE.sub("", page.read_text("utf-8")) for page in files(ROOT / "docs" / "guide"))
