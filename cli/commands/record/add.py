@@ -239,9 +239,8 @@ def _add_one(
     remarks = conversion_notes(converted)
     # Without --again, the node amends a record only if this file replaces one whose content it has lost.
     if (lost := made.amends) and "again" not in query:
-        added = with_summary_sentence(added.with_fields(amends=lost), lambda: "The file may be a lost record.")
-        notes.append(f"it becomes the next version of the lost record {lost}: category, date and length match")
-        notes.append("to see whether you must confirm that it is the same: caretrace vault verify")
+        added = with_summary_sentence(added.with_fields(amends=lost), lambda: "The file replaces a lost record.")
+        notes.append(f"it becomes the next version of {lost}, which had the same content or id")
     else:
         kinds = format_categories(filed.categories)
         if converted and is_brief() and not is_one_of_several:

@@ -322,7 +322,7 @@ class EhrIngester:
             return [
                 name
                 for name in names
-                if lost.filter_unreadable(chart_records.current(target.copies.entries[name].record))
+                if any(map(lost.is_unreadable, chart_records.current(target.copies.entries[name].record)))
             ]
 
         return await in_thread(find)

@@ -8,5 +8,4 @@ Begin with ``converter``. It carries out the ``plan`` that ``planner`` makes for
   ``label_origins`` tells which are only guessed, and ``allergy_labels`` which an allergy no longer needs.
 * ``pending_allergies`` finds the allergies that a guessed label hides until their conversion.
 * ``retractor`` applies what a message takes back although it must not be stored.
-* ``lost_marks`` serves a fact again if a restore has lost only a list's mark.
 """

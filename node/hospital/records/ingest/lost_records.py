@@ -1,21 +1,23 @@
-"""Finds the lost record that a delivered content replaces.
+"""Knows which of a patient's records are lost, and keeps their restrictions when they are sent again.
 
-If a record is lost with its facts and the key of its commitment, nobody can prove that a content is the same. The node
-compares what the ledger still has: patient, categories, days, the exact length, and a check of the resource's id. The
-content becomes the next version of the lost record, so its id, labels and exclusions stay. Everything here blocks.
+If a record is lost with its facts and the key of its commitment, nobody can prove that a content is the same. The
+ledger still has its categories, days and length, and a check of the sender's id for its resource.
 
-The lost record may be an earlier release's, whose converter may have worded it differently. So a derived record is
-found by its id and day, and an original by its length.
+* A resource with that id and day is the record's next version, as it would be without the loss.
+* Any other content that fits is only a *lookalike*, and becomes a new record. It must not escape what the patient has
+  decided. So it gets the lost record's labels, and is refused if that was erased. ``lost_exclusions`` does the same
+  for exclusions.
+
+Everything here blocks.
 """
 
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Container, Iterator
 from datetime import datetime
 from functools import partial
 from threading import Lock
 from weakref import WeakKeyDictionary
 
 from node.formats.analysis.identity_keys import DeduplicationKeys
-from node.formats.fhir.extensions import DERIVED_SYSTEM
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.labels.usage import CHAIN_LENGTH_MAX
 from node.hospital.records.store.derivation_table import ConversionRoleFlags
@@ -87,33 +89,32 @@ class LostRecords:
             return not self._data_keys.has(version)
         return check_record_integrity(self._held, version, entry) is not None
 
-    def filter_unreadable(self, versions: Iterable[bytes]) -> dict[bytes, LedgerRecordSummary]:
-        """Return those of some versions that are unreadable, although the node may have their facts."""
-        unreadable = filter(self.is_unreadable, versions)
-        return {each: outline for each in unreadable if (outline := self._held.knowledge().outline(each))}
-
     def had_other_id(self, lost: LedgerRecordSummary, new: DeduplicationKeys) -> bool:
         """Tell whether the ledger shows that a lost version was another resource than a new one."""
         return is_blob_id_of_other_resource(self._data_keys.digest, lost.blob, stable_resource_id(new))
 
-    def find_same_fact(
-        self, lost: dict[bytes, LedgerRecordSummary], metadata: RecordMetadata, new: DeduplicationKeys
-    ) -> list[bytes]:
-        """Return the lost versions that have a derived record's id.
+    def has_its_id(self, lost: LedgerRecordSummary, new: DeduplicationKeys) -> bool:
+        """Tell whether a lost version had the id of a new resource."""
+        return is_blob_id_of_resource(self._data_keys.digest, lost.blob, stable_resource_id(new))
 
-        The check is short, and a long chart would often have a false match. So they must also share a day with it.
+    def find_resembled(
+        self,
+        lost: dict[bytes, LedgerRecordSummary],
+        metadata: RecordMetadata,
+        sizes_bytes: Container[int],
+        new: DeduplicationKeys,
+    ) -> list[bytes]:
+        """Return the lost versions with a content's id, or else those of which it is a lookalike.
+
+        The check of the id is short, and a long chart would often have a false match. So they must also share a day.
         """
-        if new.address.system != DERIVED_SYSTEM:
-            return []
-        resource_id = stable_resource_id(new)
-        found = {
-            version: each
+        return [
+            version for version, each in lost.items() if _shares_day(each, metadata) and self.has_its_id(each, new)
+        ] or [
+            version
             for version, each in lost.items()
-            if ConversionRoleFlags.DERIVED in each.role
-            and _shares_day(each, metadata)
-            and is_blob_id_of_resource(self._data_keys.digest, each.blob, resource_id)
-        }
-        return similar_lost_versions(found, metadata) or [*found]
+            if each.size_bytes in sizes_bytes and _has_kind_and_time(each, metadata, new.moment)
+        ]
 
     def _copied_between(self, newest: bytes | None, seen: bytes | None) -> Iterator[bytes]:
         state = self._ledger.state
@@ -136,25 +137,14 @@ class LostRecords:
                 yield version, outline
 
 
-def matching_lost_versions(
-    lost: dict[bytes, LedgerRecordSummary], metadata: RecordMetadata, sizes_bytes: Container[int], clinical_time: str
-) -> list[bytes]:
-    """Return the lost versions that a content may be. ``clinical_time`` is its clinical time, if it has one."""
+def _has_kind_and_time(lost: LedgerRecordSummary, metadata: RecordMetadata, clinical_time: str) -> bool:
     moment_ms = datetime.fromisoformat(clinical_time).timestamp() * 1000 if clinical_time else 0
-    of_its_length = {
-        version: each
-        for version, each in lost.items()
-        if each.size_bytes in sizes_bytes
-        # A later result of the same day often has the same length. Only a planned event is days ahead.
-        and not _CLOCKS_APART_MS < moment_ms - each.time_ms < _DAY_MS
-    }
-    equal = [
-        version
-        for version, each in of_its_length.items()
-        if each.categories.issuperset(metadata.categories) and each.days == metadata.days
-    ]
-    originals = {version: each for version, each in of_its_length.items() if ConversionRoleFlags.ORIGINAL in each.role}
-    return equal or similar_lost_versions(originals, metadata)
+    # A later result of the same day often has the same length. Only a planned event is days ahead.
+    if _CLOCKS_APART_MS < moment_ms - lost.time_ms < _DAY_MS:
+        return False
+    if ConversionRoleFlags.ORIGINAL in lost.role:  # Its categories and days depend on the release's converter.
+        return _shares_category(lost, metadata) and _shares_day(lost, metadata)
+    return lost.categories.issuperset(metadata.categories) and lost.days == metadata.days
 
 
 def similar_lost_versions(lost: dict[bytes, LedgerRecordSummary], metadata: RecordMetadata) -> list[bytes]:

@@ -11,8 +11,8 @@ resource new. ``docs/spec/ingest.md`` has the rules.
   record, or the correction that its sender names.
 * *Twins* are the stored records that such a new record repeats. It inherits their labels and exclusions, so that a
   second upload reveals nothing that the patient has hidden. If she has erased them all, it is refused.
-* A *lost* record is on the ledger, but this node cannot open its content, such as after a restore. A content that fits
-  it *fills* it: it becomes that record's next version, and not a second record.
+* A *lost* record is on the ledger, but this node cannot open its content. A content with its digest or its resource's
+  id becomes its next version. Any other that may be it only takes over its restrictions (``lost_records``).
 
 A resource needs many times its size in memory, so those over 4 MiB are parsed one at a time. A content that is too
 large to parse is encrypted as it arrives, and classified by its *outline*, which lacks the attachments.
@@ -66,7 +66,6 @@ from node.hospital.member.threads import in_thread
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.classification import RecordClassificationReview, classify_with_metadata
 from node.hospital.records.ingest.executor import IngestExecutor
-from node.hospital.records.ingest.lost_records import matching_lost_versions
 from node.hospital.records.ingest.medicines import find_referenced_medication, read_record_json, with_inlined_medication
 from node.hospital.records.ingest.patient_check import find_patient_mismatch, has_unverifiable_patient
 from node.hospital.records.ingest.planner import (
@@ -80,6 +79,7 @@ from node.hospital.records.ingest.planner import (
     IngestStep,
     InheritedFromDuplicates,
     inherit_from_duplicates,
+    labels_of_lost,
     plan_label_propagation,
     with_categories_of_facts,
     with_labels,
@@ -415,41 +415,46 @@ class IngestService:
         """Store a content as a new record, or as the correction that its sender names."""
         inherited = await self._twins(delivery, len(delivery.content))
         metadata, guesses = await self._filed(delivery, inherited)
-        delivery, metadata = await in_thread(self._filling, delivery, metadata, inherited, len(delivery.content))
+        delivery, metadata = await in_thread(self._after_loss, delivery, metadata, inherited, len(delivery.content))
         metadata = with_categories_of_facts(metadata, delivery.original)
         remember = partial(self._remember, delivery, inherited)
         made = await self._components.uploads.upload(as_chunks(delivery.content), metadata, remember=remember)
         return await self._added(made, metadata, guesses, inherited)
 
-    def _filling(
+    def _after_loss(
         self, delivery: IngestItem, metadata: RecordMetadata, inherited: InheritedFromDuplicates, size_bytes: int
     ) -> tuple[IngestItem, RecordMetadata]:
-        """Make a new content the next version of the lost record that it is, if there is one. This blocks.
+        """Let a content replace the lost record with its digest or id, or give it a lookalike's labels. This blocks.
 
         Raises:
-            IngestError: the patient has erased that record.
+            IngestError: it may be a lost record that the patient has erased.
         """
         known = self._components.fact_store
         if metadata.amends:
             return delivery, metadata
-        if not (
-            lost := known.lost.filter_unreadable(inherited.equal)
-            | known.lost.for_patient(metadata.patient, known.index_of(metadata.patient))
-        ):
+
+        def is_newest(version: bytes) -> bool:
+            return IngestRecordLookup(known, metadata.patient).ids(known.first_of(version))[-1] == version
+
+        def amending(version: bytes) -> tuple[IngestItem, RecordMetadata]:
+            return changed(delivery, about=replace(delivery.about, amends=version)), replace(metadata, amends=version)
+
+        for damaged in filter(known.lost.is_unreadable, inherited.equal):
+            outline = self._components.held.knowledge().outline(damaged)
+            days = self._components.uploads.complete_metadata(metadata).days
+            if outline and outline.days == days and is_newest(damaged) and not known.is_erased(damaged):
+                return amending(damaged)
+        if not (lost := known.lost.for_patient(metadata.patient, known.index_of(metadata.patient))):
             return delivery, metadata
-        chart_records = IngestRecordLookup(known, metadata.patient)
-        found = matching_lost_versions(
-            lost, self._components.uploads.complete_metadata(metadata), {size_bytes}, delivery.facts.moment
-        )
-        found = [each for each in found if chart_records.ids(known.first_of(each))[-1] == each]
+        complete = self._components.uploads.complete_metadata(metadata)
+        found = {each: lost[each] for each in known.lost.find_resembled(lost, complete, {size_bytes}, delivery.facts)}
         for erased in map(known.first_of, filter(known.is_erased, found)):
             raise _error_of_erasure(erased, f"the patient has erased a record of this kind, day and length ({erased})")
-        found = [
-            each for each in found if each in inherited.equal or not known.lost.had_other_id(lost[each], delivery.facts)
-        ]
-        if not found:
-            return delivery, metadata
-        return changed(delivery, about=replace(delivery.about, amends=found[0])), replace(metadata, amends=found[0])
+        for same in (version for version, each in found.items() if known.lost.has_its_id(each, delivery.facts)):
+            if is_newest(same):
+                return amending(same)
+        labels = labels_of_lost(known, IngestRecordLookup(known, metadata.patient), found, delivery.facts)
+        return delivery, with_labels(metadata, labels)
 
     async def _twins(self, delivery: IngestItem, size_bytes: int) -> InheritedFromDuplicates:
         """Find the records that a new one repeats.
@@ -544,7 +549,7 @@ class IngestService:
             if not once:
                 twins = await self._twins(delivery, size_bytes)
                 about, guesses = await self._filed(delivery, twins)
-                delivery, about = await in_thread(self._filling, delivery, about, twins, size_bytes)
+                delivery, about = await in_thread(self._after_loss, delivery, about, twins, size_bytes)
                 return about
             # Wait for the lock only now, so that nobody waits for a client that sends slowly.
             await turn.enter_async_context(self._turns.wait(about.patient))

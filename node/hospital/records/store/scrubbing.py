@@ -19,7 +19,7 @@ Example: with 10,000 records, a pass takes 100 minutes. With 50 million, each ro
 import logging
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
@@ -67,7 +67,6 @@ class VaultScrubber(Worker[bytes]):
     Attributes:
         missing: the records that are missing or damaged, except those that the operator has listed as lost.
         closed_in_doubt: the patients of whom more records are blocked, because a lost one is excluded.
-        on_missing: gets the records that were added to ``missing``, after the next round.
     """
 
     name = "sampling"
@@ -102,8 +101,6 @@ class VaultScrubber(Worker[bytes]):
         self._has_looked_back = False
         self.closed_in_doubt: list[bytes] = []
         self._missing_by_patient = self._by_patient(self.missing)
-        self.on_missing: Callable[..., None] = lambda *_records: None
-        self._announced = {*self.missing}
 
     def on_failed_read(self, record: bytes) -> None:
         """Count a record as missing at once. Any thread may call this."""
@@ -152,8 +149,6 @@ class VaultScrubber(Worker[bytes]):
             await self._round()
         await in_thread(self._write_list)
         missing = {*tuple(self.missing)}
-        self.on_missing(*sorted(missing - self._announced))
-        self._announced = missing
         self._missing_by_patient = await in_thread(self._by_patient, missing, reads_only=True)
         self.closed_in_doubt = await in_thread(self._find_closed, reads_only=True)
         return ()

@@ -11,7 +11,6 @@ from node.hospital.records.corrections.withdrawal import withdraw_record
 from node.hospital.records.ingest import lost_records
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.executor import IngestExecutor
-from node.hospital.records.ingest.lost_records import LostRecords
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.ledger.contracts.record_state import load_versions, require_record
 from tests.support.clinical_files import ccd, cda_medicine
@@ -53,11 +52,7 @@ def converted_differently_and_lost(town, elements=LONGER):
     town.north.fact_store.drop_indexes()
 
 
-def missing(town):
-    return town.north.vault_verifier.run(lambda _done, _of: None).damaged
-
-
-async def test_resent_messages_fill_their_lost_facts_and_the_last_one_ends_the_gap(town):
+async def test_resent_messages_fill_their_lost_facts_beside_the_gap_of_the_lost_messages(town):
     correction = result("Sodium", 128.5, status="C")
     with converted_differently_and_lost(town):
         for message in (SODIUM, UREA, correction):
@@ -65,11 +60,9 @@ async def test_resent_messages_fill_their_lost_facts_and_the_last_one_ends_the_g
 
     await town.ingest(UREA)
     await town.ingest(SODIUM)
-    assert "gap" in await town.search("Observation")
-    assert missing(town)
     await town.ingest(correction)
 
-    assert (await town.search("Observation"), missing(town)) == (["Sodium 128.5", "Urea 5"], ())
+    assert await town.search("Observation") == ["Sodium 128.5", "Urea 5", "gap"]
 
 
 @pytest.mark.parametrize(("kind", "name"), [("Observation", "Sodium 140"), ("DiagnosticReport", "Sodium")])
@@ -84,7 +77,7 @@ async def test_an_excluded_fact_stays_closed_and_no_longer_closes_the_others(tow
     await town.ingest(UREA)
 
     assert "Sodium 140" not in before
-    assert (await town.search("Observation"), missing(town)) == (before, ())
+    assert {*await town.search("Observation")} == {*before, "gap"}
 
 
 async def test_an_erased_fact_does_not_return(town):
@@ -109,7 +102,7 @@ async def test_a_fact_that_was_labelled_after_the_backup_returns_with_its_label(
     await town.ingest(SODIUM)
 
     state = town.chain.kept.state
-    assert (require_record(state, load_versions(state, fact)[-1]).category, missing(town)) == ("genetics", ())
+    assert require_record(state, load_versions(state, fact)[-1]).category == "genetics"
 
 
 async def test_an_exclusion_holds_if_its_fact_returns_as_a_new_record_of_another_day(town):
@@ -118,10 +111,7 @@ async def test_an_exclusion_holds_if_its_fact_returns_as_a_new_record_of_another
         excluded = await town.record_of("Observation", "Sodium 140")
         town.exclude(records=(excluded,))
 
-    # Another fact passes the short check, and takes its place.
-    with patch.object(LostRecords, "find_same_fact", lambda _, lost, *__: [*lost.keys() & {excluded}]):
-        await town.ingest(result("Sodium", 141, day="20260228"))
-        message = await town.ingest(SODIUM)
+    message = await town.ingest(SODIUM)
 
     facts = town.north.held_records.derivations.find_original(load_versions(town.chain.kept.state, message)[0]).records
     assert excluded not in facts.values()
@@ -157,7 +147,6 @@ async def lost_in_a_restore(town):
     with converted_differently_and_lost(town, {}):
         yield
     await town.north.scrubber.step()
-    await town.north.lost_marks.step()
     await town.settle()
 
 
@@ -172,25 +161,14 @@ async def statuses(town):
     return {each["medicationCodeableConcept"]["text"]: each["status"] for each in found}
 
 
-async def test_a_restored_fact_that_only_a_lost_list_had_omitted_is_served_beside_that_lists_gap(town):
+async def test_a_restored_fact_that_only_a_lost_list_had_omitted_returns_when_that_list_is_sent_again(town):
     await town.ingest(summary(1, "Warfarin"))
 
     async with lost_in_a_restore(town):
         await town.ingest(summary(2, "Apixaban"))
 
-    assert await town.search("MedicationStatement") == ["Warfarin daily", "gap"]
     await town.ingest(summary(2, "Apixaban"))
-    assert (await statuses(town), missing(town)) == ({"Warfarin": "unknown", "Apixaban": "active"}, ())
-
-
-async def test_a_restored_fact_whose_mark_was_removed_after_the_backup_is_served(town):
-    await town.ingest(summary(1, "Warfarin", "Ramipril"))
-    await town.ingest(summary(2, "Ramipril"))
-
-    async with lost_in_a_restore(town):
-        await withdraw(town, await town.ingest(summary(3, "Warfarin", "Ramipril")))
-
-    assert await statuses(town) == {"Warfarin": "unknown", "Ramipril": "active"}
+    assert await statuses(town) == {"Warfarin": "unknown", "Apixaban": "active"}
 
 
 @pytest.mark.parametrize("was_omitted", [False, True], ids=["at once", "after an omission"])

@@ -1,4 +1,4 @@
-"""Exclusions of lost records hold, and content that is sent again fills its lost record."""
+"""Exclusions of lost records hold, and content that is sent again keeps their restrictions."""
 
 import json
 from collections.abc import AsyncIterator, Iterator
@@ -14,6 +14,7 @@ from caretrace.protocol.consent import Exclude
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
 from caretrace.protocol.versions import RELEASED
+from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.store.identity_index import FACTS
 from node.hospital.vault.vault import blob_row_name
 from node.ledger.contracts.record_state import load_versions
@@ -131,17 +132,16 @@ async def test_an_excluded_report_that_returns_in_another_form_stays_closed_with
 
     again = await load(play, result("k"), REPORT | {"meta": {"versionId": "2"}}, ALLERGY)
 
-    assert (closed(play, report, again), missing(play)) == ({"k", "r"}, {report})
+    assert (closed(play, report, again), report in missing(play)) == ({"k", "r"}, True)
 
 
-async def test_a_lookalike_that_fills_an_excluded_record_does_not_open_the_real_one(play: Play) -> None:
+async def test_a_lookalike_of_an_excluded_record_does_not_open_the_real_one(play: Play) -> None:
     with lost_afterwards(play):
         excluded = (await load(play, result("1")))["1"]  # Such an id may be a position, so it has no check.
         exclude(play, excluded)
 
     again = await load(play, result("2")) | await load(play, result("1"))
 
-    assert load_versions(play.chain.kept.state, again["2"])[0] == excluded
     assert "1" in closed(play, excluded, again)
 
 
@@ -168,16 +168,6 @@ async def test_lost_lookalikes_that_return_in_another_order_keep_their_records(p
     assert {name: load_versions(play.chain.kept.state, record)[0] for name, record in again.items()} == lost
 
 
-async def test_a_lost_record_whose_blob_id_has_no_check_is_still_filled(play: Play) -> None:
-    with lost_afterwards(play), pytest.MonkeyPatch.context() as earlier_release:
-        earlier_release.setattr("node.hospital.records.ingest.uploads.new_blob_id", lambda *_: bytes(range(16)))
-        lost = (await load(play, result("k")))["k"]
-
-    again = (await load(play, result("k")))["k"]
-
-    assert ([*load_versions(play.chain.kept.state, lost)], missing(play)) == ([lost, again], {lost})
-
-
 async def test_the_exclusion_of_a_lost_result_covers_the_report_that_names_it(play: Play) -> None:
     before = await load(play, REPORT, ALLERGY)
     with lost_afterwards(play):
@@ -196,16 +186,16 @@ async def test_another_content_does_not_fill_a_lost_record(play: Play) -> None:
 
 
 @pytest.mark.parametrize("once", ["true", "false"])
-@pytest.mark.parametrize("size_bytes", [100, 2 << 20])
-async def test_a_lost_file_that_is_added_again_fills_its_record_once(play: Play, once: str, size_bytes: int) -> None:
-    content = b"\x89PNG\r\n\x1a\n".ljust(size_bytes, b"\0")
+async def test_a_file_that_may_be_a_lost_record_is_a_new_one_with_its_label(play: Play, once: str) -> None:
+    await add(play, b"The label's key is older than the backup", sensitivity="HIV")
     with lost_afterwards(play):
-        lost = (await add(play, content))["record"]
+        await add(play, b"A letter", sensitivity="HIV")
 
-    again = await add(play, content, once=once)
-    other = await add(play, content[:-1] + b"x", once=once)
+    added = [await add(play, each, once=once) for each in (b"A longer letter", b"A letter")]
 
-    assert (again["amends"], other.get("amends"), missing(play)) == (lost, None, {parse_typed_id("r", lost)})
+    chart = IngestRecordLookup(play.node.fact_store, play.patients["ada"].key)
+    assert [each.get("amends") for each in added] == [None, None]
+    assert [chart.topics(each["record"]).all for each in added] == [set(), {"HIV"}]
 
 
 async def test_a_loss_that_only_an_equal_length_would_end_is_reported_until_a_person_confirms(play: Play) -> None:
@@ -218,7 +208,7 @@ async def test_a_loss_that_only_an_equal_length_would_end_is_reported_until_a_pe
         lost = (await add(play, b"Benign."))["record"]
     assert await gaps() == []  # The failed read reports it.
 
-    await add(play, b"Cancer.")
+    await add(play, b"Cancer.", amends=lost)
 
     assert await gaps() == [("lost", True, False)]
     assert [*play.node.scrubber.missing] == [parse_typed_id("r", lost)]
@@ -235,8 +225,8 @@ async def test_a_loss_that_only_an_equal_length_would_end_is_reported_until_a_pe
 async def test_record_add_names_the_lost_record_that_a_file_replaces(play: Play, flags: tuple[str, ...]) -> None:
     (letter := play.node.folder / "letter.txt").write_text("A letter")
     command = ("record", "add", str(letter), "--patient", play.patient({}), "--category", "document")
-    with lost_afterwards(play):
-        lost = await play.type(*command)
+    lost = await play.type(*command)
+    remove_content(play.node, parse_typed_id("r", lost["record"]))
 
     again = await play.type(*command, *flags)
 
