@@ -104,7 +104,7 @@ def _read_person(store: ChartRelationStore, state: StateReader, chart: bytes) ->
         possible=tuple(possible),
         emptied_with=tuple(each.chart for each in links if each.is_emptied_duplicate),
         auditable=tuple(each for each in auditable if is_unclaimed_patient(state, each)),
-        restricting=_restricting_charts(store, state, chart, own, same, linked),
+        restricting=_restricting_charts(store, state, chart, linked),
     )
 
 
@@ -166,28 +166,40 @@ def _is_verified(link: ChartLink) -> bool:
     return link.is_emptied_duplicate or link.is_own_match or (link.grade == "match" and bool(link.traits))
 
 
+def restricting_group(store: ChartRelationStore, state: StateReader, chart: bytes) -> dict[bytes, StoredChartRelations]:
+    """Return the charts of this hospital whose neighbours restrict a chart. This blocks.
+
+    No hospital can put a chart that began with a key under somebody else's exclusions, so such a chart stands alone.
+    """
+    return merged_group(store, chart) if was_registered_without_key(state, chart) else {chart: store.relations(chart)}
+
+
+def _neighbours_of(store: ChartRelationStore, relations: StoredChartRelations, chart: bytes) -> list[bytes]:
+    """Return the charts that a chart without a key is or may be matched with, except ``distinct`` ones. This blocks."""
+    named = (each for each in named_beside(store, chart, relations.matched) if relations.grade_of(each) != "distinct")
+    return [*relations.possible_charts, *relations.matched, *named]
+
+
 def _restricting_charts(
-    store: ChartRelationStore,
-    state: StateReader,
-    chart: bytes,
-    own: StoredChartRelations,
-    same: tuple[bytes, ...],
-    linked: tuple[bytes, ...],
+    store: ChartRelationStore, state: StateReader, chart: bytes, linked: tuple[bytes, ...]
 ) -> RelatedCharts:
-    candidates = {*own.possible_charts}
-    still_asking = frozenset[str]()
-    # No hospital can put a chart that began with a key under somebody else's exclusions.
-    if same and was_registered_without_key(state, chart):
-        candidates.update(same)
-        candidates.update(named for named in named_beside(store, chart, same) if own.grade_of(named) != "distinct")
-        # A match that names itself says that its hospital is still asking others for her charts.
-        waiting = (PEOPLE.get(state, match) for match in same if match in store.relations(match).named_matches)
-        still_asking = frozenset(patient.member for patient in waiting if patient)
-    # A restore can lose the match, while the copies of her consents stay on the ledger.
-    if account := activating_account(state, chart):
-        candidates.add(account)
+    """Read the whole group, so that merged charts refuse alike, however each neighbour became known."""
+    own = store.relations(chart)
+    is_keyless = was_registered_without_key(state, chart)
+    candidates = set[bytes]()
+    matches = set[bytes]()
+    unanswered = frozenset[str]()
+    for member, relations in restricting_group(store, state, chart).items():
+        candidates.update(_neighbours_of(store, relations, member) if is_keyless else relations.possible_charts)
+        matches.update(relations.matched if is_keyless else ())
+        # A restore can lose the match, while the copies of her consents stay on the ledger.
+        if account := activating_account(state, member):
+            candidates.add(account)
+        unanswered |= relations.unanswered
+        if relations.to_ask and is_unclaimed_patient(state, member):
+            unanswered |= relations.to_ask - relations.discovered_at
+    # A match that names itself says that its hospital is still asking others for her charts.
+    waiting = (PEOPLE.get(state, match) for match in matches if match in store.relations(match).named_matches)
+    still_asking = frozenset(patient.member for patient in waiting if patient)
     possible = {each for candidate in candidates for each in store.linked(state, candidate)[0]}
-    unanswered = own.unanswered
-    if own.to_ask and is_unclaimed_patient(state, chart):
-        unanswered |= own.to_ask - own.discovered_at
     return RelatedCharts(linked, tuple(sorted(possible - {chart, *linked})), unanswered, own.moved, still_asking)
