@@ -554,7 +554,7 @@ class Replica(ABC, Generic[StateT]):
     """One replica, or an observer. See :class:`consensus.engine.Engine`."""
 
     patience = PATIENCE
-    """With 1, this replica waits as release 0.5.0 does. The simulator mixes both."""
+    """The simulator also tries 1, with which more prepared blocks are carried into a new view."""
 
     def __init__(self, members: Membership) -> None:
         """Create the replica of ``members.name``. It does nothing before its start."""

@@ -16,7 +16,6 @@ _CAUSES = {
     "identity": "{member} is not sure who the patient is in its EHR, so {what} may be missing; ask that hospital",
     "linked": "{member} knows another chart of this patient, whose {what} are not included",
     "matching": "{member} has not finished the search for other charts of this patient, so {what} may be missing",
-    "old_partner": "a partner of {member} has an older release and was not searched, so {what} may be missing",
     "possible_match": "{member} knows a chart that may be this patient's, with more {what}; ask the registration desk",
     "not_permitted": "{member} has {what} of this patient that need another consent, treatment or break-glass access",
     "not_released": "{member} does not release all its {what} for this request; ask the patient or that hospital",
@@ -33,7 +32,7 @@ class RecordGap(Struct, kw_only=True):
     """A response may lack data that the hospital ``member`` has. Treat a ``cause`` that you do not know as a gap too.
 
     The causes are ``copying``, ``outdated``, ``unreachable``, ``refused``, ``withheld``, ``not_copied``, ``identity``,
-    ``linked``, ``matching``, ``old_partner``, ``possible_match``, ``converted``, ``only_directives``,
+    ``linked``, ``matching``, ``possible_match``, ``converted``, ``only_directives``,
     ``lost``, ``left``, ``not_permitted``, ``not_released``, ``in_doubt``, ``not_searched``, ``reload`` and ``unknown``.
     ``types`` are FHIR types; none mean all.
     ``as_of`` is when the hospital last read them from its EHR. ``records`` are those concerned, if the ledger has them.

@@ -13,8 +13,8 @@ made in two steps:
 2. The keeper replaces them with tags. Request and response are encrypted, so another hospital's node in between does
    not learn the topic. Through such a node, the patient or a delegate must sign the request.
 
-Nodes up to release 0.4.0 are asked for each tag in the clear. Before protocol version 3, the client also asks its node
-that way while the keeper is offline. From that version on, a rule with labels must wait for the keeper.
+Before protocol version 3, the client asks its node for each tag in the clear while the keeper is offline.
+From that version on, a rule with labels must wait for the keeper.
 
 Example: ``--to south --except PSY --except ben`` permits south, with two denials within it. One has the tags of
 psychiatric records, and the other has Ben's DID.
@@ -293,12 +293,9 @@ def resolve_label_tags(
     try:
         provision, missed = _ask_keeper(session, patient, draft, signer, is_exclusion=is_exclusion)
     except CareTraceError as error:
-        if error.code == "labels.unreachable":
-            provision, missed = _ask_others(session, patient, draft, error)
-        elif error.code in ("http.no_such_path", "labels.old_release"):
-            provision, missed = _ask_node(session, patient, draft)
-        else:
+        if error.code != "labels.unreachable":
             raise
+        provision, missed = _ask_others(session, patient, draft, error)
     if missed:
         said = f"{' and '.join(missed)} labelled records with a key of its own, so this does not cover them"
         session.feedback.note(f"{said}: name them with --record")
@@ -353,7 +350,7 @@ def _ask_others(
 
 
 def _ask_node(session: Session, patient: str, draft: Provision) -> tuple[Provision, tuple[str, ...]]:
-    """Ask for each tag in the clear, as releases up to 0.4.0 require."""
+    """Ask for each tag in the clear."""
     found = {
         tag: session.node.get(LABEL_TAG.path(), LabelTag, patient=patient, sensitivity=PLACEHOLDERS[tag])
         for tag in _labels_in(draft)

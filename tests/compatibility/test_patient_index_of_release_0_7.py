@@ -31,7 +31,7 @@ def chart_of(town, mrn, at=NORTH):
 
 @pytest.fixture(scope="module")
 def upgraded(tmp_path_factory):
-    """The network, its MLLP ports, and north's charts by MRN as the old release had them. East stays old."""
+    """The network, its MLLP ports, and north's charts by MRN as the old release had them."""
     folder = tmp_path_factory.mktemp("m") / "net"
     with running_network(folder, "--no-people", "--protocol", "5", program=past_release(VERSION_5).program) as old:
         north = old.place("north")
@@ -77,7 +77,7 @@ def test_old_mrns_keep_their_charts_and_their_overlay_check(upgraded):
     assert [each["kind"] for each in town.ask("patient", "worklist", *NORTH)["tasks"]] == ["overlay", "merge"]
 
 
-def test_a_physician_lists_and_exports_both_charts_and_is_told_of_the_old_partner(upgraded, tmp_path):
+def test_a_physician_lists_and_exports_both_charts(upgraded, tmp_path):
     town, (_, port), charts = upgraded
     town.enrol()
     send_adt(port, "A01", "901^^^south^MR", "Berg^Ada")
@@ -91,7 +91,7 @@ def test_a_physician_lists_and_exports_both_charts_and_is_told_of_the_old_partne
     assert (found["patient"], found["grade"]) == (charts["101"], "possible")
     for command in (("export", "--as", "ben", "--purpose", "TREAT", "--out", str(tmp_path)), ("list",)):
         done = town.ask("record", *command, "--patient", chart, *SOUTH)
-        assert (len(done["records"]), [each["cause"] for each in done["incomplete"]]) == (2, ["old_partner"])
+        assert (len(done["records"]), [each["cause"] for each in done["incomplete"]]) == (2, [])
 
 
 def test_a_restore_lists_the_patient_whose_mrn_it_has_lost(upgraded, tmp_path):

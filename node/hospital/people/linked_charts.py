@@ -114,7 +114,7 @@ class StoredChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defau
         announced: those of them whose hospital has learned of the move.
         graded: the links of the master patient index, oldest first. Each is stored under both of its charts.
         to_ask, discovered_at: the hospitals that must compare the chart, and those that have done so once.
-        too_old: those of them whose release could not compare it.
+        too_old: in old rows, those of them whose release could not compare it. They count as never asked.
         revision: counts the requests for that, so that an outdated response settles none.
         discovered_ms: when the partners that know no chart were last asked.
         extended_to: only release 0.8.0 used it, for its treatments on matched charts.
@@ -199,7 +199,7 @@ class StoredChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defau
         return self.search.members - self.compared_by if self.search else frozenset()
 
 
-_JOINED_SETS = ("told_of", "former", "to_ask", "discovered_at", "too_old", "extended_to", "lost_links")
+_JOINED_SETS = ("told_of", "former", "to_ask", "discovered_at", "extended_to", "lost_links")
 _NONE = StoredChartRelations()
 _CHANGING = RLock()
 _INDEXES = "chart relation indexes"
@@ -243,7 +243,11 @@ class ChartRelationStore:
         return self._store.look_up_once(self._read_relations, patient)
 
     def _read_relations(self, patient: bytes) -> StoredChartRelations:
-        return self._rows.get(patient) or self._unrelated.get(patient) or _NONE
+        known = self._rows.get(patient) or self._unrelated.get(patient) or _NONE
+        if known.too_old:
+            asked = known.discovered_at - known.too_old
+            return msgspec.structs.replace(known, discovered_at=asked, too_old=frozenset())
+        return known
 
     def all(self) -> Iterator[tuple[bytes, StoredChartRelations]]:
         """Yield every chart about which more is stored than which hospitals were asked for it."""
@@ -320,7 +324,6 @@ class ChartRelationStore:
                 asked = StoredChartRelations(
                     to_ask=after.to_ask,
                     discovered_at=after.discovered_at,
-                    too_old=after.too_old,
                     revision=after.revision,
                     discovered_ms=after.discovered_ms,
                 )

@@ -184,10 +184,6 @@ class TombstoneFile:
                 return checkpoint if self._has(checkpoint.end) else None
         return None
 
-    def summary(self, member: str) -> bytes:
-        """Return a digest that is equal for two files if they have the same tombstones of a member."""
-        return sha256(b"".join(self.ids(member))).digest()
-
     def in_bucket(self, member: str, bucket: int) -> list[bytes]:
         """Return a member's tombstones in one bucket."""
         query = "SELECT content FROM tombstones WHERE member = ? AND id > ? AND id <= ?"

@@ -30,9 +30,9 @@ from node.ledger.network.yamux import MuxerStream
 
 REQUEST_PROTOCOL = "/caretrace/request/1"
 STREAMS_SERVICE = b"streams"
-"""Tells, in one byte, how many requests a node takes at once. Releases up to 0.9.0 lack it."""
+"""Tells, in one byte, how many requests a node takes at once."""
 _INITIAL_STREAMS = 4
-"""Every release takes so many."""
+"""Every node takes so many."""
 
 
 _ANSWERED = b"\x00"
@@ -123,8 +123,8 @@ class PeerRequester:
         self._has_negotiated = True
         try:
             offer = _content_of(await self._exchange(_encode_request(STREAMS_SERVICE, b"")))
-        except PeerRequestRefusedError as refusal:
-            self._has_negotiated = str(refusal) == NO_SUCH_SERVICE
+        except PeerRequestRefusedError:
+            self._has_negotiated = False
             return
         except BaseException:
             self._has_negotiated = False

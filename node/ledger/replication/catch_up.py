@@ -43,11 +43,9 @@ from caretrace.protocol.epochs import EpochError, ReopenedLink, ReopeningError
 from caretrace.protocol.signatures import SignatureError
 from caretrace.protocol.transaction import Transaction, decode_transaction
 from node.ledger.network.peers import (
-    NO_SUCH_SERVICE,
     PeerFaultError,
     PeerMessaging,
     PeerRequestError,
-    PeerRequestRefusedError,
 )
 from node.ledger.replication.chain import Blockchain, NewlyCommittedBlock
 from node.ledger.replication.driver import ConsensusDriver
@@ -425,8 +423,7 @@ class BlockSync:
 # * If all three hold blocks back, an announcement or a STATUS shows the certificate. After ``NEIGHBOURS_S`` without a
 #   block, ``BlockSync`` fetches from the sender, and all three are replaced.
 #
-# Observers of earlier releases need proposals and votes. So a validator leaves out only the observers that have used
-# these services since they connected (docs/spec/observers.md).
+# A validator sends no proposals and votes to the observers that have used these services since they connected.
 
 
 NEIGHBOURS = 3
@@ -464,7 +461,6 @@ class ObserverFeedServer:
         """Answer observers."""
         self._network.on_request(NEXT_BLOCKS_SERVICE, self._answer_blocks)
         self._network.on_request(NEXT_HEIGHT_SERVICE, self._answer_height)
-        # It may have restarted with an earlier release.
         self._network.on_connected(self._fetchers.discard)
 
     def observers(self) -> set[str]:
@@ -510,7 +506,6 @@ class ObserverFeedClient:
         """The height that each validator has last reported. Nothing proves it."""
         self._attended: set[str] = set()
         self._failed_s: dict[str, float] = {}
-        self._too_old: set[str] = set()
         self._changed = trio.Event()
         self._nursery: trio.Nursery  # Set by ``run``.
         chain.listen(self._on_commit)
@@ -525,13 +520,12 @@ class ObserverFeedClient:
                 self._choose()
                 if self._catch_up.is_observer:
                     await trio.sleep(SURVEY_DELAY_S)
-                    for peer in sorted(self._chain.ledger.validators.names - self._too_old - {self._name}):
+                    for peer in sorted(self._chain.ledger.validators.names - {self._name}):
                         self._nursery.start_soon(self._ask_height, peer, 0)
                 with trio.move_on_after(SURVEY_EVERY_S):
                     await self._changed.wait()
 
-    def _on_connected(self, peer: str) -> None:
-        self._too_old.discard(peer)
+    def _on_connected(self, _peer: str) -> None:
         self._changed.set()
 
     def _on_commit(self, committed: NewlyCommittedBlock) -> None:
@@ -553,7 +547,7 @@ class ObserverFeedClient:
             drawn = sha256(f"{self._name} {peer}".encode()).digest()
             return peer not in validators, self._failed_s.get(peer, float("-inf")), peer != home, drawn
 
-        usable = [peer.name for peer in peers if peer.connected and peer.name not in self._too_old]
+        usable = [peer.name for peer in peers if peer.connected]
         self.neighbours = sorted(usable, key=rank)[:NEIGHBOURS]
         for peer in self.neighbours:
             if peer not in self._attended:
@@ -607,9 +601,7 @@ class ObserverFeedClient:
         request = encode(BlocksRequest(awaited, self._chain.ledger.validators.epoch))
         try:
             height = HEIGHT.decode(await self._network.request(peer, NEXT_HEIGHT_SERVICE, request, HELD_TIMEOUT_S))
-        except PeerRequestError as error:
-            if isinstance(error, PeerRequestRefusedError) and str(error) == NO_SUCH_SERVICE:
-                self._too_old.add(peer)
+        except PeerRequestError:
             return None
         except DecodeError as error:
             self._network.drop(peer, f"sent a malformed height: {error}")

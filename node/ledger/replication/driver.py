@@ -72,7 +72,7 @@ IDLE_PATIENCE_MS = 10_000
 # From a draft to its commit. Urgent transactions wait for the block in flight, and the timeout is four times the usual
 # time.
 BLOCK_TARGET_MS = 350
-# Backups watch this many pending transactions (``CensorshipMonitor``), also those of 0.5.0. They would blame a primary
+# Backups watch this many pending transactions (``CensorshipMonitor``). They would blame a primary
 # for fewer.
 BLOCK_TRANSACTIONS_MIN = 200
 

@@ -11,8 +11,7 @@ an effect on the ledger. Only addresses are signed and stored; the rest is a pee
 * A *run* is one start of a node, with a random id. An id that returns after another one shows that two machines use the
   same key, because a restart never repeats an id.
 
-An older release may refuse a service with ``NO_SUCH_SERVICE``. That is no fault. A peer that sends a malformed
-presence, release, address or run id is disconnected.
+A peer that sends a malformed presence, release, address or run id is disconnected.
 
 Example: north moves to a new address while south is offline. North signs move 1, and sends it to east. When south
 returns, it dials north's old address in vain, but reaches east. East passes the move on. South verifies it with north's
@@ -33,14 +32,11 @@ from caretrace.keys.private_file import write_private
 from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value, encode
 from caretrace.protocol.members import NodeAddress, SignedAddress, decode_addresses, encode_addresses, sign_address
 from caretrace.protocol.signatures import public_key_of
-from caretrace.protocol.versions import FIRST_PROGRAMS, supported_version
 from node.ledger.network.peers import (
-    NO_SUCH_SERVICE,
     Peer,
     PeerFaultError,
     PeerMessaging,
     PeerRequestError,
-    PeerRequestRefusedError,
 )
 from node.ledger.replication.chain import Blockchain
 
@@ -105,7 +101,7 @@ class PeerVotingAndClockMonitor:
 
     @property
     def non_voting(self) -> frozenset[str]:
-        """The peers whose last response was that they do not vote. Older releases do not answer."""
+        """The peers whose last response was that they do not vote."""
         return frozenset(self._followers)
 
     @property
@@ -154,7 +150,7 @@ class PeerVotingAndClockMonitor:
     async def _ask_votes_lost(self, peer: str) -> bool:
         try:
             return await self._network.request(peer, VOTES_LOST_SERVICE, b"", REQUEST_TIMEOUT_S) == _YES
-        except PeerRequestError as error:  # Releases up to 0.10.0 lack the service.
+        except PeerRequestError as error:
             log.debug("%s did not say why it does not vote: %s", peer, error)
             return False
 
@@ -186,8 +182,6 @@ class SoftwareVersionInfo(Value, frozen=True):
 
 
 PROGRAM: Form[SoftwareVersionInfo] = Form(SoftwareVersionInfo, 64)
-# The first release does not have this service.
-_FIRST_PROGRAM = SoftwareVersionInfo(FIRST_PROGRAMS[0], 0)
 
 
 class PeerSoftwareVersions:
@@ -233,10 +227,6 @@ class PeerSoftwareVersions:
     async def _ask(self, peer: str) -> None:
         try:
             release = PROGRAM.decode(await self._network.request(peer, PROGRAM_SERVICE, b"", REQUEST_TIMEOUT_S))
-        except PeerRequestRefusedError as error:
-            if str(error) != NO_SUCH_SERVICE:
-                return
-            release = _FIRST_PROGRAM
         except PeerRequestError as error:
             log.debug("%s did not say which release it runs: %s", peer, error)
             return
@@ -244,7 +234,6 @@ class PeerSoftwareVersions:
             self._network.drop(peer, f"sent a malformed release version: {error}")
             return
         self._unasked.discard(peer)
-        release = SoftwareVersionInfo(release.release, supported_version(release.release, release.newest_version))
         self._known[peer] = release
         self._chain.releases.setdefault(release.newest_version, release.release)
 
@@ -377,10 +366,6 @@ class AddressBook:
         self._unasked.discard(peer)
         try:
             response = await self._network.request(peer, ADDRESS_SERVICE, self._encoded(), REQUEST_TIMEOUT_S)
-        except PeerRequestRefusedError as error:
-            if str(error) != NO_SUCH_SERVICE:  # Older releases do not have this service.
-                self._unasked.add(peer)
-            return
         except PeerRequestError as error:
             self._unasked.add(peer)
             log.debug("%s did not say where members have moved to: %s", peer, error)
@@ -505,7 +490,6 @@ class DuplicateNodeDetector:
             elif rivals := self._note(peer, run_id):
                 await self._network.request(peer, RUN_SERVICE, encode(DuplicateNodeRuns(rivals)), REQUEST_TIMEOUT_S)
         except PeerRequestError as error:
-            # Releases up to 0.4.0 do not have this service.
             log.debug("%s did not send its run id: %s", peer, error)
 
     def _note(self, peer: str, run_id: bytes) -> tuple[NodeProcessIdentity, ...]:

@@ -15,7 +15,6 @@ from caretrace.protocol.block import faults_tolerated
 from caretrace.protocol.codec import DecodeError, encode
 from node.ledger.network.peers import (
     BUSY_REFUSALS,
-    NO_SUCH_SERVICE,
     PeerMessaging,
     PeerRequestError,
     PeerRequestRefusedError,
@@ -214,9 +213,7 @@ class BlockRetention:
     async def _why_no_keeper(self, peer: str, height: int) -> str:
         try:
             days = HISTORY_DAYS.decode(await self._network.request(peer, RETENTION_SERVICE, b"", REQUEST_TIMEOUT_S))
-        except (PeerRequestError, DecodeError) as error:
-            if str(error) == NO_SUCH_SERVICE:
-                return "has an older release, which does not say what it keeps"
+        except (PeerRequestError, DecodeError):
             return "does not answer"
         if days:
             return f"has history_days = {days}"

@@ -52,7 +52,7 @@ _Leaves = Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=LEAVES_MAX)]
 class NewHead(Value, frozen=True):
     """A primary announces a committed block with its certificate, so that nodes notice that they are behind.
 
-    Releases up to 0.5.0 send the ``leaves`` of the block's transactions. No release reads them.
+    ``leaves`` is part of the message's form, and always empty.
     """
 
     header: Header
@@ -63,7 +63,7 @@ class NewHead(Value, frozen=True):
 # Two values of ``BlocksRequest.from_height`` that are higher than any chain, so that the response has only a height.
 ASK_COMMITTED_HEIGHT = UINT_MAX
 ASK_COMMIT_VOTE_HEIGHT = UINT_MAX - 1
-"""The response also counts a block that the node has only voted to commit. Releases up to 0.12.1 do not count it."""
+"""The response also counts a block that the node has only voted to commit."""
 
 
 class BlocksRequest(Value, frozen=True):

@@ -169,11 +169,8 @@ class PatientReferenceCache:
             # The node is busy or has failed. That says nothing about the cached patient.
             if problem.status >= 429:
                 raise
-            # The node refuses a stamp with 412. Release 0.6.0 knows none, and answers 400.
-            if (current := await self._look_up(request, reference, key)) == earlier and problem.status not in (
-                400,
-                412,
-            ):
+            # The node refuses an outdated stamp with 412.
+            if (current := await self._look_up(request, reference, key)) == earlier and problem.status != 412:
                 raise
         return await store(current)
 

@@ -84,7 +84,7 @@ SNAPSHOT_S = 3600
 """How long the link to the next page keeps its snapshot. An old one would show what has been corrected since."""
 _US_CORE_CATEGORIES = "http://hl7.org/fhir/us/core/CodeSystem/us-core-documentreference-category"
 _PAGE = re.compile(
-    rf"(?P<position>-?\d{{1,16}})_(?P<record>{RECORD_ID.pattern})(_(?P<height>\d{{1,16}})_(?P<until_s>\d{{1,12}}))?",
+    rf"(?P<position>-?\d{{1,16}})_(?P<record>{RECORD_ID.pattern})_(?P<height>\d{{1,16}})_(?P<until_s>\d{{1,12}})",
     re.ASCII,
 )
 _STATUSES = ("status", "lifecycle-status", "verification-status")
@@ -298,7 +298,7 @@ class ChartSearchScan:
             # A custodian that answers in only some rounds has its records in both lists.
             new = [each for each in (*found.sorted, *found.unsorted) if each.record not in opened]
             opened.update(each.record for each in new)
-            await self._open([each for each in new if not _is_listed_above(each, found.height)], result)
+            await self._open(new, result)
             result.matches = [each for each in result.matches if after is None or each[0] > after]
             if not found.goes_on:
                 return
@@ -496,23 +496,15 @@ async def _is_matched(request: FhirRequest, patient: LocalPatient, other: LocalP
     return any(each.patient == other.patient for each in (await find_matched_charts(request, patient.patient)).linked)
 
 
-def _is_listed_above(candidate: Candidate, height: int) -> bool:
-    """Tell whether a list of all versions has one that is newer than its snapshot. Release 0.8.0 names those."""
-    return candidate.entry is not None and 0 < height < candidate.entry.height
-
-
 def _read_page(text: str, now_s: int) -> tuple[Rank | None, int, bool]:
-    """Return the rank after which a page begins, the height of its snapshot, and whether that has expired.
-
-    Links of release 0.8.0 have no snapshot.
-    """
+    """Return the rank after which a page begins, the height of its snapshot, and whether that has expired."""
     if not text:
         return None, 0, False
     found = _PAGE.fullmatch(text)
     if found is None:
         raise ProblemError(400, "request.invalid", "page must come from the previous page's next link", field="page")
-    is_expired = int(found["until_s"] or now_s) < now_s
-    return (int(found["position"]), found["record"]), int(found["height"] or 0), is_expired
+    is_expired = int(found["until_s"]) < now_s
+    return (int(found["position"]), found["record"]), int(found["height"]), is_expired
 
 
 def build_document_reference(

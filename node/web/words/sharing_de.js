@@ -110,7 +110,6 @@ export default {
   'trouble.close.excluded': 'Für Sie gilt in dieser Akte eine Sperre. Sie können die Einträge deshalb nicht löschen lassen. Nichts wurde geschlossen. Fragen Sie die vertretene Person oder eine andere gesetzliche Vertretung.',
   'trouble.tx.closed_record': 'Das Krankenhaus hat diesen Eintrag für Vertretungen gesperrt. Sie können ihn deshalb nicht löschen lassen.',
   'trouble.labels.unreachable': 'Ihr eigenes Krankenhaus antwortet nicht, und Themen brauchen es. Versuchen Sie es später. Bis dahin können Sie Freigaben beenden.',
-  'trouble.labels.old_release': 'Ihr eigenes Krankenhaus nutzt ein älteres CareTrace, das dies von einer Webseite aus nicht kann. Fragen Sie das Krankenhaus.',
   'trouble.labels.lost': 'Ihr Krankenhaus kann Ihre Themen nicht mehr lesen. Ihre Sperren gelten weiter. Bitten Sie das Krankenhaus um Hilfe.',
   'trouble.labels.bad_answer': 'Die Antwort kam nicht von Ihrem eigenen Krankenhaus. Versuchen Sie es auf der Seite Ihres eigenen Krankenhauses.',
   'helpers.seePrivate': 'Wer Ihre Akte sehen darf, sieht auch, was Sie vor dem Personal verbergen. Sie können danach jedes Thema auch vor dieser Person verbergen.',

@@ -110,7 +110,6 @@ export default {
   'trouble.close.excluded': 'Something in this health record is hidden from you, so you cannot have its records erased. Nothing was closed. Ask the patient, or another parent or guardian.',
   'trouble.tx.closed_record': 'The hospital has closed this record to guardians, so you cannot have it erased.',
   'trouble.labels.unreachable': 'Your own hospital does not answer, and topics need it. Try again later. Until then, you can stop sharing.',
-  'trouble.labels.old_release': 'Your own hospital uses an older CareTrace, which cannot do this from a web page. Ask the hospital.',
   'trouble.labels.lost': 'Your hospital can no longer read your topics. They stay hidden. Ask the hospital for help.',
   'trouble.labels.bad_answer': 'The answer did not come from your own hospital. Try again on the page of your own hospital.',
   'helpers.seePrivate': 'If they may see your records, they also see those that you hide from staff. You can then hide each topic from them too.',

@@ -34,7 +34,6 @@ from node.ledger.contracts.entries import member_and_predecessors
 from node.ledger.contracts.people import is_delegate, sponsor_and_custodians
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.signers import DELEGATES, load_signing_keys
-from node.ledger.network.peers import NO_SUCH_SERVICE
 from node.ledger.views.activations import is_activated_by
 
 log = logging.getLogger("caretrace.custody")
@@ -53,8 +52,8 @@ _TYPED_LENGTH_MAX = 32
 # ``node/servers/api/own_charts.py`` turns all but the first two into refusals.
 # * requested: a letter is ordered. activated: the account acts for the chart.
 # * no_chart: her hospital knows no match there. not_checked: it has not checked her identity.
-# * needs_desk: no letter comes, for a reason that is not told. not_offered: that hospital posts none, or its release or
-#   the protocol is too old.
+# * needs_desk: no letter comes, for a reason that is not told. not_offered: that hospital posts none, or the protocol
+#   version is too low.
 # * wrong_code: no valid letter has this code. unreachable: try again later.
 Outcome = Literal[
     "requested", "activated", "no_chart", "not_checked", "not_offered", "needs_desk", "wrong_code", "unreachable"
@@ -158,7 +157,7 @@ class ChartActivationService:
             response = await ACTIVATION_SERVICE.request(context.peers, member, request)
         except (PeerUnreachableError, DecodeError) as error:
             log.info("%s has not answered a patient's request for her chart: %s", member, error)
-            return "not_offered" if str(error) == NO_SUCH_SERVICE else "unreachable"
+            return "unreachable"
         return response.outcome if await context.catch_up(response.height) else "unreachable"
 
     @ACTIVATION_SERVICE.handler

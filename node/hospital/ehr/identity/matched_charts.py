@@ -33,7 +33,6 @@ from node.ledger.contracts.entries import PEOPLE, is_member_or_successor
 from node.ledger.views.activations import is_activated_by
 
 LINKED = "linked"
-OLD_PARTNER = "old_partner"
 NOTICE_WAIT_S = 0.3
 """What is left for naming the matches if a silent partner has used up the reader's wait."""
 
@@ -147,7 +146,6 @@ class MatchedChartFinder:
         causes = await self._lookups.get(self._gap_causes, chart, query.is_own)
         if not causes or not (query.is_own or self._triggers.of(chart, is_requested=False, with_demands=False)):
             return found
-        if OLD_PARTNER in causes:
             self._index.discovery.enqueue(chart)  # It may have upgraded.
         found = found or ChartSyncCoverage()
         return replace(found, lacks=(*dict.fromkeys((*found.lacks, *(CoverageGap(each, ()) for each in causes))),))
@@ -218,7 +216,6 @@ class MatchedChartFinder:
             "identity": is_reviewed or self._awaits_assignment(chart, relations) or len(matches) < len(person.same),
             "possible_match": not is_own and bool(person.possible),
             "matching": not is_own and bool(relations.to_ask and self.awaited_hospitals(chart)),
-            OLD_PARTNER: not is_own and bool(self._index.discovery.unsearched_partners(relations)),
             "not_copied": is_treated and not may_add_records(context.state, chart, context.member, context.wall_ms()),
             LINKED: bool(matches),
         }

@@ -290,7 +290,7 @@ class LabelTagService:
         """Return the encrypted response to a ``RuleQuestion``, which only the patient's hospital can decrypt.
 
         Raises:
-            LabelKeyUnavailableError: that hospital refuses, does not answer, or runs an older release.
+            LabelKeyUnavailableError: that hospital refuses, or does not answer.
         """
         keeper = self.key_owner(patient).name
         if keeper == self._context.member:
@@ -303,10 +303,6 @@ class LabelTagService:
             raise LabelKeyUnavailableError("labels.unreachable", f"no answer from {keeper}") from None
         if isinstance(response, RuleTagsPeerResponse):
             return response.sealed
-        if isinstance(response, PeerRefusal) and response.code.startswith("bytes."):
-            raise LabelKeyUnavailableError(
-                "labels.old_release", f"{keeper} runs a release without encrypted rule requests"
-            )
         if isinstance(response, PeerRefusal) and response.code in ("labels.not_permitted", "labels.lost"):
             raise LabelKeyUnavailableError(response.code, f"{keeper}: {response.detail}")
         raise LabelKeyUnavailableError("labels.unreachable", f"{keeper} cannot answer now")

@@ -7,7 +7,7 @@ key. Before it sends anything, a member checks this on its own ledger.
 All requests have one form, and ``offset`` says what is wanted (docs/spec/records.md, Copies). A fetch asks for:
 
 1. The *details*: the categories and days that the ledger lacks. If there are any, only a member that has asked for them
-   gets the key, because an older release would serve the copy to excluded readers. A *rescue* is exempt: that is a
+   gets the key, because it would otherwise serve the copy to excluded readers. A *rescue* is exempt: that is a
    custodian fetching its own lost record.
 2. The data key, wrapped for the new holder. The sender first decides again whether the consents permit the copy.
 3. The ciphertext, chunk by chunk. All holders have the same bytes, so another one can continue at the same offset.
@@ -274,12 +274,10 @@ class RecordCopyService:
                     raise RecordCopyError("record.not_permitted", why if code == DENIED else refusal_message(code))
                 key = await in_thread(self._data_keys.get, request.record)
                 log.info("sending %s the key for its copy of record %s", peer, request.record.hex())
-                # Attack: an older release decides by the ledger alone, so it would serve the copy to excluded readers.
+                # Without the details, it would decide by the ledger alone, and serve the copy to excluded readers.
                 lacks_details = location.details and (peer, request.record) not in self._asked_for_details
                 if lacks_details and not is_rescue:
-                    raise RecordCopyError(
-                        "record.not_permitted", "install a newer release to have a copy of this record"
-                    )
+                    raise RecordCopyError("record.not_permitted", "ask for the record's details before its key")
                 self._asked_for_details.discard((peer, request.record))
                 return self._sealed(peer, request.record, held.entry, key.key, location)
             size_bytes = sealed_size_bytes(location.size_bytes)
@@ -463,9 +461,6 @@ class RecordCopyService:
     async def _details(self, record: bytes, held: _HeldRecord) -> tuple[int, str]:
         """Ask for the details of a record. Also return which member answered."""
         response, source = await self._from_any(record, held, CiphertextChunk, DETAILS_OFFSET)
-        # An older release has no details. It treats the offset as one beyond the end, and answers with no data.
-        if not response.data:
-            return 0, source
         try:
             return DETAILS.decode(response.data), source
         except DecodeError as error:

@@ -344,7 +344,7 @@ class RecordFetcher:
         responses: Sequence[_KeysResponse] = ()
         if len(requests) > 1:
             responses = await GROUP_SERVICE.try_request(self._context.peers, custodian, tuple(requests)) or ()
-        if len(responses) != len(requests):  # Release 0.5.0 does not take groups.
+        if len(responses) != len(requests):
             responses = await run_concurrently([partial(self._ask_alone, custodian, request) for request in requests])
         return dict(zip(requests, responses, strict=True))
 

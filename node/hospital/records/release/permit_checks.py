@@ -171,6 +171,4 @@ def decision_cache_for(records: Sized) -> DecisionCaches | None:
 
 def deidentified_only_error() -> ReleaseRefusedError:
     """Return the refusal for a study that requests a record instead of its de-identified view."""
-    return ReleaseRefusedError(
-        VIEW_ONLY, "a study gets only de-identified records, which needs CareTrace 0.6.0 or newer"
-    )
+    return ReleaseRefusedError(VIEW_ONLY, "a study gets only de-identified records")

@@ -1,6 +1,6 @@
 """Chooses a custodian's newest records for a summary, by their clinical dates and whatever their types.
 
-The request is a search with a ``category`` of its own, so release 0.10.0 answers too: with the records of one type.
+The request is a search with a ``category`` of its own.
 """
 
 from collections.abc import Callable, Iterable, Iterator

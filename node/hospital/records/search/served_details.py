@@ -1,6 +1,6 @@
 """Tells a reader what only the custodian knows of a record that was served: its file name, date and withdrawal.
 
-The record does not depend on it: if the custodian is offline or has an older release, the read goes on without.
+The record does not depend on it: if the custodian is offline, the read goes on without.
 """
 
 import logging

@@ -71,7 +71,7 @@ class UnlistedRequest(Value, frozen=True):
 
 
 class UnlistedResponse(Value, frozen=True):
-    """``unlisted`` names records with the scope ``some``, and the chart with ``none``, except in release 0.9.0."""
+    """``unlisted`` names records with the scope ``some``, and the chart with ``none``."""
 
     scope: ListingScope
     unlisted: tuple[tuple[Bytes32, UnlistedCause], ...] = ()
@@ -93,7 +93,7 @@ SILENT_REFUSALS_SERVICE: PeerRpcMethod[UnlistedRequest, tuple[bytes, ...]] = Pee
     lambda _: (),
     priority=Priority.READER,
 )
-"""Release 0.10.0 names only HL7 v2 messages, and has given the service its name."""
+"""Despite its name, it covers all records whose read is refused without a gap."""
 
 
 class UnlistedRecords:
@@ -112,7 +112,7 @@ class UnlistedRecords:
         return ListingFilter(self._context, self, patient, reader)
 
     async def ask(self, member: str, request: UnlistedRequest) -> UnlistedResponse | None:
-        """Return a custodian's response; None if it is offline, or has a release before 0.9.0."""
+        """Return a custodian's response; None if it is offline."""
         if member == self._context.member:
             return await in_thread(self._decide, request, reads_only=True)
         return await UNLISTED_SERVICE.try_request(self._context.peers, member, request)

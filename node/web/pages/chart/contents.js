@@ -33,7 +33,7 @@ const WITH_PRODUCTS = ['medicines', 'devices'];
 /** @type {Record<string, string>} */
 const CAUSES = {
   unreachable: 'chart.why.silent', 'custodian.unreachable': 'chart.why.silent', copying: 'chart.why.copying', outdated: 'chart.why.outdated',
-  possible_match: 'chart.why.possibleMatch', matching: 'chart.why.matching', linked: 'chart.why.otherChart', old_partner: 'chart.why.otherChart',
+  possible_match: 'chart.why.possibleMatch', matching: 'chart.why.matching', linked: 'chart.why.otherChart',
   in_doubt: 'chart.why.withheld',
 };
 

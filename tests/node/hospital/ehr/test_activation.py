@@ -12,13 +12,12 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.people import Delegate, EndDelegation
 from caretrace.protocol.transaction import derived_id
 from node.hospital.ehr.identity import activation, activation_upkeep
-from node.hospital.member.custodian import PeerUnreachableError, ReleaseRefusedError
+from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.people.linked_charts import ChartLink, StoredChartRelations
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.records.release.read_messages import RecordKeyRequest
 from node.ledger.contracts.entries import CONSENTS, PEOPLE, RECORDS
 from node.ledger.contracts.standing_denials import find_standing_denials
-from node.ledger.network.peers import NO_SUCH_SERVICE
 from node.ledger.views.access import PractitionerChartRights
 from tests.support.small_ledger import Actor
 from tests.support.two_ehrs import ELI, WORKLIST, Site, in_region
@@ -192,18 +191,6 @@ async def test_the_desks_code_opens_nothing_once_the_patient_is_protected(north,
 
     assert await requests_at_desk(south) == []
     assert await ask(north, ada, code=code) == "activation.not_offered"
-
-
-@in_region
-async def test_a_hospital_whose_release_lacks_the_service_offers_no_letter(north, south):
-    ada = await transferred(north, south)
-
-    async def as_older_release(*_):
-        raise PeerUnreachableError(NO_SUCH_SERVICE)
-
-    north.node.peers.request = as_older_release
-
-    assert await ask(north, ada) == "activation.not_offered"
 
 
 @pytest.mark.parametrize("event", ["expiry", "protection", "unlinking"])

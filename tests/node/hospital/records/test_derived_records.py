@@ -15,7 +15,6 @@ from node.formats.conversion import hl7_messages
 from node.formats.conversion.sensitive_allergies import UNNAMED_SUBSTANCE
 from node.formats.fhir.elements import URI_SYSTEM
 from node.hospital.access_log.entries import MISFILED_READ
-from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.records.conversion.converter import RecordConverter
 from node.hospital.records.corrections.misfiled import IngestMistakeReviewer, MrnMover, MrnMoveRequest
@@ -24,10 +23,8 @@ from node.hospital.records.ingest.planner import IngestError
 from node.hospital.records.ingest.service import IngestService
 from node.hospital.records.release.release_policy import DERIVED
 from node.hospital.records.search.conversion_status import ConversionStatusRequest
-from node.hospital.records.search.record_search import STATUS_SERVICE
 from node.hospital.records.store.derivation_table import HISTORIES, DerivationTable
 from node.ledger.contracts.entries import RECORDS
-from node.ledger.network.peers import NO_SUCH_SERVICE
 from tests.support.api_server import operating, services_of
 from tests.support.clinical_files import ccd, cda_allergy, cda_code, cda_medicine, encoded, hl7_message, letter, oru
 from tests.support.converting_town import converting_town
@@ -846,26 +843,6 @@ async def test_a_letter_that_opens_is_listed_although_its_custodian_tells_no_sta
     chart = await town.town.gateway.ask("ito", "GET", "/Patient/$everything", params=query)
     assert withdrawal not in [each["resource"].get("id") for each in chart["entry"]]
     assert f"correct or withdraw earlier ones: DocumentReference/{withdrawal}" in str(chart)
-
-
-@slow
-async def test_the_reader_of_a_custodian_too_old_to_tell_a_status_is_sent_to_the_content(town, monkeypatch):
-    async def refuse(*_):
-        raise PeerUnreachableError(NO_SUCH_SERVICE)
-
-    kept = await town.ingest(b"A letter", categories=("document",))
-    unknown = IdKind.RECORD.id(await withdraw(town, await town.ingest(b"Wrong", categories=("document",))))
-    handlers = town.north.peer_handlers() | {STATUS_SERVICE.name: refuse}
-    monkeypatch.setattr(town.north, "peer_handlers", lambda: handlers)
-
-    current, gaps = await town.resources("DocumentReference", filters={"status": "current"})
-    refused = await town.town.gateway.send("ito", "GET", f"/DocumentReference/{unknown}")
-
-    assert [each["id"] for each in current] == [IdKind.RECORD.id(kept)]
-    assert (refused.status_code, "retry-after" in refused.headers) == (502, False)
-    for text in (str(gaps), refused.text):
-        assert ("north must upgrade" in text, f"Binary/{unknown}" in text) == (True, True)
-    assert (await town.town.gateway.send("ito", "GET", f"/Binary/{unknown}")).status_code == 200
 
 
 @slow

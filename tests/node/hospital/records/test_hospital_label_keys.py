@@ -357,21 +357,6 @@ async def test_a_rule_of_version_2_covers_the_keys_that_hospitals_get_later(ward
     assert [covers(rule.tags, hospital_label_key_marker(own[name])) for name in ("east", "south")] == [True, False]
 
 
-@in_versions(2)
-async def test_a_patients_hospital_of_an_old_release_gives_its_one_key(
-    ward: Labelling, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(
-        node.hospital.records.labels.service, "NEWER_LABEL_REQUEST", node.hospital.records.labels.service.LABEL_REQUEST
-    )
-
-    await ward.add(ward.south, "HIV")
-    with pytest.raises(LabelKeyUnavailableError) as refused:
-        await ward.written(draft("deny", "HIV"), ward.south, PIA)
-
-    assert (key_at(ward.south), refused.value.code) == (key_at(ward.north), "labels.old_release")
-
-
 async def test_a_denial_that_may_mean_a_copys_label_does_not_destroy_the_copy(ward: Labelling) -> None:
     record = await ward.add(ward.south, "PREGNANT")
     await ward.copy(record, ward.east)

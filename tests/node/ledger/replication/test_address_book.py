@@ -10,11 +10,9 @@ import trio
 from caretrace.protocol.members import NodeAddress, encode_addresses, sign_address
 from caretrace.protocol.signatures import public_key_of
 from node.ledger.network.peers import (
-    NO_SUCH_SERVICE,
     Peer,
     PeerFaultError,
     PeerMessaging,
-    PeerRequestRefusedError,
     PeerStatus,
     PeerUnreachableError,
 )
@@ -184,20 +182,6 @@ async def test_a_move_signed_by_a_replaced_key_or_by_another_member_counts_for_n
     assert east.find("north") is None
     await end.answer("south", encode_addresses([sign_address(seed("fresh"), NodeAddress(CHAIN, "north", 1, NEWER))]))
     assert east.find("north") == NEWER
-
-
-async def test_an_older_program_is_asked_once_and_left_alone(town: Town, autojump_clock: trio.abc.Clock) -> None:
-    asked = []
-
-    async def refuse(peer: str, _payload: bytes) -> bytes:
-        asked.append(peer)
-        raise PeerRequestRefusedError(NO_SUCH_SERVICE)
-
-    town.cable.nodes["south"].answer = refuse
-    town.cable.plug("south")
-    await run_for(120, town.books["north"])
-
-    assert asked == ["north"]
 
 
 @pytest.mark.parametrize("payload", [b"", b"\xc1", b"\x91\x01", encode_addresses([])[:0] + b"\x90\x90"])

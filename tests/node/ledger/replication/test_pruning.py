@@ -10,7 +10,7 @@ import trio
 
 from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.receipt import verify_receipt
-from node.ledger.network.peers import NO_SUCH_SERVICE, PeerRequestRefusedError, PeerStatus, PeerUnreachableError
+from node.ledger.network.peers import PeerRequestRefusedError, PeerStatus, PeerUnreachableError
 from node.ledger.replication import retention
 from node.ledger.replication.history import PruningPlan
 from node.ledger.replication.retention import PruningRefusedError
@@ -141,8 +141,6 @@ def west_among(chain, make, no_threads):
                 raise PeerRequestRefusedError("asked too often")
             if service == HISTORY_SERVICE:
                 return await nodes[peer].snapshots._history("west", payload)
-            if state_of[peer] == "older":
-                raise PeerRequestRefusedError(NO_SUCH_SERVICE)
             return await nodes[peer].retention._answer("west", payload)
 
         west = make("west", history_days=30)
@@ -157,7 +155,6 @@ def west_among(chain, make, no_threads):
     ("north", "reason"),
     [
         ("may prune", "north has history_days = 30"),
-        ("older", "north has an older release"),
         ("down", "north does not answer"),
         ("lacks", "north has not sent block 1"),
         ("behind", "north has not sent block 8"),
@@ -174,7 +171,7 @@ async def test_pruning_needs_two_other_validators_that_keep_all_blocks_and_show_
 
 
 async def test_pruning_waits_until_the_archive_has_the_blocks(west_among):
-    west = west_among("keeps", "keeps", "older")
+    west = west_among("keeps", "keeps", "may prune")
     await west.history.fetch()
 
     west.retention.archived_height = lambda _lowest: OLD - 2
@@ -193,7 +190,7 @@ async def test_who_keeps_everything_gives_nothing_up(make: Make) -> None:
 @pytest.mark.parametrize(
     ("others", "is_short", "may_remove_quarantine"),
     [
-        (("older", "may prune", "lacks"), False, True),
+        (("keeps", "may prune", "lacks"), False, True),
         (("keeps", "down", "lacks"), False, False),
         (("keeps", "busy", "lacks"), False, False),
         (("keeps", "lacks", "lacks"), True, False),

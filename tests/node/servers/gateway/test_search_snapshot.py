@@ -166,10 +166,9 @@ async def test_records_with_copies_are_paged_with_a_gap_while_their_custodian_so
     assert (first, await page(south, following)) == ([3, 2, "gap"], ([1, "gap"], ""))
 
 
-async def test_an_old_next_link_shows_corrections_with_a_gap_and_one_of_0_8_works(north, south, ids, monkeypatch):
+async def test_an_old_next_link_shows_corrections_with_a_gap(north, south, ids, monkeypatch):
     monkeypatch.setattr(searches, "SNAPSHOT_S", -1)
     _, following = await page(south, f"{RESULTS}&_count=2")
     await put(north, "a", 10, 1)
 
     assert await page(south, following) == ([2, 10, "gap"], "")
-    assert await page(south, following.rsplit("_", 2)[0]) == ([2, 10], "")
