@@ -7,10 +7,20 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
+from tests.support import past_release
 from tests.support.program import answer_of, caretrace
 from tests.support.source_tree import ROOT
 
 FIXTURES = ROOT / "tests" / "compatibility" / "version_0"
+RELEASES = FIXTURES.with_name("releases")
+STORED_RELEASES = {
+    "0.5.0": (past_release.VERSION_3, 3),
+    "0.6.0": (past_release.VERSION_4, 4),
+    "0.7.0": (past_release.VERSION_5, 5),
+    "0.13.2": (past_release.RELEASE_0_13, 8),
+}
+"""The commit and the protocol version of each archive in ``RELEASES``."""
+PASSPHRASE = "of a stored wallet"
 
 
 @dataclass(frozen=True)
@@ -39,7 +49,16 @@ class Stored:
 
 def unpack(folder: Path, version: int = 0) -> Stored:
     """Unpack the fixtures of a protocol version into a folder."""
-    with tarfile.open(FIXTURES.with_name(f"version_{version}") / "stored.tar.xz") as archive:
+    return _extract(FIXTURES.with_name(f"version_{version}") / "stored.tar.xz", folder)
+
+
+def unpack_release(folder: Path, release: str) -> Stored:
+    """Unpack what a release has stored. ``tests/compatibility/make_homes_of_release.py`` tells the story."""
+    return _extract(RELEASES / f"{release}.tar.xz", folder)
+
+
+def _extract(file: Path, folder: Path) -> Stored:
+    with tarfile.open(file) as archive:
         # Python has this filter from 3.11.4 on, and Debian 12 has 3.11.2.
         archive.extraction_filter = getattr(tarfile, "data_filter", None)
         archive.extractall(folder)  # noqa: S202 - our own fixture

@@ -1,0 +1,136 @@
+"""Makes ``releases/RELEASE.tar.xz`` with the real program of that release. Run it once, after each release.
+
+    .venv/bin/python -m tests.compatibility.make_homes_of_release 0.13.2
+
+Every archive has the same story, so that one test opens them all:
+
+* ``network``: the homes of four hospitals, at the newest protocol version of that release. North holds a small and
+  a large record of Pia, and has erased a third. She has shared with Ben of south, who has read, and has blocked Eric.
+* ``wallet``: the key of Olga, with a passphrase.
+* ``files``: north's backups and their key, the receipt of Ben's read, and Pia's export.
+* ``expected.json``: what that release answered.
+
+From 0.13.2 on, north and south also have HL7 v2 feeds; ``Story.feed`` says what they have sent.
+"""
+
+import json
+import sys
+from dataclasses import replace
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from testnet.demo_runner import DemoRunner
+from testnet.demo_transfer import vote_for_treatment_based_access
+from tests.compatibility.make_fixtures import pack
+from tests.support.feeding_hospital import MRNS, Hospital
+from tests.support.past_release import past_release
+from tests.support.running_network import RunningNetwork, running_network, until
+from tests.support.settled_charts import await_charts
+from tests.support.stored_files import PASSPHRASE, RELEASES, STORED_RELEASES
+
+# The nodes run with the real clock, so nothing may end while these homes are tested.
+UNTIL = "--until 2090-01-01"
+LARGE = "A letter that is too large for a row of the store.\n" * 1400
+
+
+class Story:
+    def __init__(self, network: RunningNetwork, release: str) -> None:
+        self.network = network
+        self.folder = network.folder.parent
+        self.release = release
+        self.expected: dict[str, object] = {}
+        (self.folder / "files").mkdir()
+
+    def ask(self, command: str, node: str = "north") -> dict:
+        return self.network.ask(*command.split(), "--node", node)
+
+    def add_note(self, text: str) -> str:
+        (self.folder / "note.txt").write_text(text)
+        return self.ask("record add note.txt --patient pia --category note")["record"]
+
+    def share(self) -> None:
+        self.ask("key new pia --no-passphrase")
+        self.ask("patient register --as pia")
+        for name in ("ben", "eric"):
+            self.ask(f"key new {name} --kind practitioner --no-passphrase")
+            self.ask(f"practitioner enrol {name} --role physician {UNTIL}", "south")
+        texts = {self.add_note(text): text for text in (f"Stored by {self.release}.", LARGE)}
+        erased = self.add_note("Erased.")
+        self.ask(f"record erase {erased} --as pia")
+        until(lambda: self.ask(f"record erasure {erased}")["status"] == "complete")
+        self.ask(f"consent grant --patient pia --to south --purpose TREAT {UNTIL}")
+        self.ask("consent exclude --patient pia --to eric")
+        read = self.ask(f"record get {next(iter(texts))} --as ben --purpose TREAT --out files/read.txt", "south")
+        self.expected |= {"texts": texts, "erased": erased, "served": read["served"]}
+
+    def fill_wallet(self) -> None:
+        secrets = {"CARETRACE_WALLET": str(self.folder / "wallet"), "CARETRACE_PASSPHRASE": PASSPHRASE}
+        own = replace(self.network, more=tuple(secrets.items()))
+        own.ask("key", "new", "olga")
+        own.ask("patient", "register", "--as", "olga", "--node", "north")
+
+    def feed(self) -> None:
+        """Both hospitals admit Vera, with an allergy and a result. North has three more patients.
+
+        Ida has opted out. The MRN 4714 was merged into 4713. Jörg's name came in Latin-1, without MSH-18.
+        """
+        north, south = (Hospital(self.network, name, mrn) for name, mrn in MRNS.items())
+        vote_for_treatment_based_access(DemoRunner(self.network.folder), self.network.cluster)
+        for hospital in (north, south):
+            hospital.connect_feed()
+        await_charts(self.network)
+        for hospital in (north, south):
+            hospital.admit()
+        ida, ada, duplicate, joerg = (
+            Hospital(self.network, "north", mrn, name, born, north.port)
+            for mrn, name, born in (
+                ("4712", "Ida", "19660228"),
+                ("4713", "Ada", "19511123"),
+                ("4714", "Adda", "19511124"),
+                ("4715", "Jörg", "19700101"),
+            )
+        )
+        for patient in (ida, ada, duplicate):
+            patient.admit()
+        ida.send("ADT^A31", f"CON|1|001{'|' * 9}R")
+        ada.send("ADT^A40", "MRG|4714^^^north^MR")
+        joerg.deliver(joerg.message("ADT^A01", "PV1|1|I", "AL1|1|FA|^Nüsse").decode().encode("latin-1"))
+        await_charts(self.network)
+        self.expected["charts"] = {each.mrn: each.chart for each in (north, south, ida, ada, duplicate)}
+        self.expected["results"] = sorted(south.readable_values())
+
+    def take_along(self) -> None:
+        self.ask(f"receipt get {self.expected['served']} --out files/served.receipt")
+        self.ask("patient export --as pia --out files/pia.zip")
+        until(self.network.is_level)
+        recipient = self.network.ask("backup", "key", "files/backup.key", "--no-passphrase")["recipient"]
+        self.network.ask("backup", "create", "files/backups", "--to", recipient, "--home", "network/north")
+        self.expected["vault"] = self.ask("vault verify")
+        self.expected["trail"] = self.ask("audit patient pia")
+
+
+def main(release: str) -> None:
+    commit, version = STORED_RELEASES[release]
+    has_feeds = version >= 8
+    options = ("--no-people", "--gateway") if has_feeds else ("--no-people", "--protocol", str(version))
+    program = past_release(commit).program
+    # A short name: the path of a Unix socket has 107 bytes.
+    with (
+        TemporaryDirectory(prefix="ct") as name,
+        running_network(Path(name) / "network", *options, program=program, is_one_story=True) as network,
+    ):
+        story = Story(network, release)
+        story.share()
+        story.fill_wallet()
+        if has_feeds:
+            story.feed()
+        story.take_along()
+        assert network.status("north")["protocol"]["version"] == version
+        replace(network, is_one_story=False).ask("testnet", "down")
+        (story.folder / "note.txt").unlink()
+        (story.folder / "expected.json").write_text(json.dumps(story.expected, indent=1))
+        pack(story.folder, RELEASES / f"{release}.tar.xz")
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])

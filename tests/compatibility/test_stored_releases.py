@@ -1,0 +1,122 @@
+"""The homes, backups, wallets and files in ``releases``, which the real old programs wrote, open with today's."""
+
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from zipfile import ZipFile
+
+import pytest
+
+from tests.support.feeding_hospital import ALLERGIES, MRNS
+from tests.support.fixtures.move_to_version_6_fixtures import ask
+from tests.support.fixtures.stored_homes_fixtures import feeding_hospital, read_by_the_patient, started
+from tests.support.running_network import RunningNetwork, until
+from tests.support.settled_charts import await_charts
+from tests.support.source_tree import ROOT
+from tests.support.stored_files import PASSPHRASE, STORED_RELEASES, Stored, unpack_release
+
+pytestmark = pytest.mark.cluster
+
+
+@pytest.fixture(scope="module", params=STORED_RELEASES)
+def stored(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Stored:
+    return unpack_release(tmp_path_factory.mktemp("r"), request.param)
+
+
+@pytest.fixture(scope="module")
+def network(stored: Stored) -> Iterator[RunningNetwork]:
+    with started(stored) as running:
+        yield running
+
+
+def assert_pia_reads_all_but_the_erased_record(network: RunningNetwork, stored: Stored, folder: Path) -> None:
+    for record, text in stored.expected["texts"].items():
+        assert read_by_the_patient(network, record, folder / record) == text
+    erased = f"record get {stored.expected['erased']} --as pia --purpose PATRQT --out {folder}/no --node north"
+    assert ask(network, erased, exit_code=4)["error"]["code"] == "record.erased"
+
+
+def test_the_homes_replay_their_ledgers_and_open_their_records(
+    network: RunningNetwork, stored: Stored, tmp_path: Path
+) -> None:
+    assert_pia_reads_all_but_the_erased_record(network, stored, tmp_path)
+    vault = ask(network, "vault verify --node north")
+
+    assert vault["ok"]
+    assert vault["records"] >= stored.expected["vault"]["records"]
+    assert all(ask(network, f"ledger verify --node {name}")["ok"] for name in network.names)
+
+
+def test_the_grant_and_the_block_hold_and_the_trail_goes_on(
+    network: RunningNetwork, stored: Stored, tmp_path: Path
+) -> None:
+    read = f"record get {next(iter(stored.expected['texts']))} --purpose TREAT --out {tmp_path}/copy --node south"
+
+    refused = ask(network, f"{read} --as eric", exit_code=4)["error"]
+    served = ask(network, f"{read} --as ben")["served"]
+    trail = ask(network, "audit patient pia --prove --node north")
+
+    before = [entry["transaction"] for entry in stored.expected["trail"]["entries"]]
+    assert refused["code"] == "consent.denied"
+    assert trail["complete"]
+    assert [entry["transaction"] for entry in trail["entries"]][: len(before)] == before
+    assert served in [entry.get("served_transaction") for entry in trail["entries"]]
+
+
+def test_the_wallet_opens_with_its_passphrase_and_signs(network: RunningNetwork, stored: Stored) -> None:
+    secrets = {"CARETRACE_WALLET": str(stored.folder / "wallet"), "CARETRACE_PASSPHRASE": PASSPHRASE}
+    own = replace(network, more=tuple(secrets.items()))
+
+    granted = ask(own, "consent grant --patient olga --to south --purpose TREAT --node north")
+
+    assert ask(network, f"consent show {granted['consent']} --node north")["consent"] == granted["consent"]
+
+
+def test_the_receipt_and_the_export_verify(network: RunningNetwork, stored: Stored, tmp_path: Path) -> None:
+    with ZipFile(stored.file("pia.zip")) as archive:
+        archive.extractall(tmp_path)
+
+    proven = ask(network, f"receipt verify {stored.file('served.receipt')} --genesis {stored.genesis}")
+    said = subprocess.check_output([sys.executable, ROOT / "scripts" / "verify_export.py", tmp_path / "pia"], text=True)
+
+    assert proven["transaction"] == stored.expected["served"]
+    assert said.startswith("proved: ")
+
+
+def test_the_backup_verifies_and_replaces_a_lost_disk(network: RunningNetwork, stored: Stored, tmp_path: Path) -> None:
+    backups = f"{stored.file('backups')} --key {stored.file('backup.key')}"
+    home = network.place("north").home
+    settings = (home / "config.toml").read_text()  # They have this test's ports.
+
+    verified = ask(network, f"backup verify {backups}")
+    network.kill("north")
+    shutil.rmtree(home)
+    ask(network, f"restore {backups} --home {home}")
+    (home / "config.toml").write_text(settings)
+    network.start("north")
+    until(lambda: not (home / "restored").exists())
+
+    assert (verified["ok"], verified["records"]) == (True, stored.expected["vault"]["records"])
+    assert_pia_reads_all_but_the_erased_record(network, stored, tmp_path)
+
+
+def test_what_the_feeds_of_0_13_2_have_sent_is_read_in_both_directions(
+    tmp_path_factory: pytest.TempPathFactory,
+) -> None:
+    stored = unpack_release(tmp_path_factory.mktemp("f"), "0.13.2")
+    with started(stored) as network:
+        await_charts(network)
+        for name, mrn in MRNS.items():
+            reader = feeding_hospital(network, stored, name, mrn)
+
+            allergies = [each["code"]["text"] for each in reader.search("AllergyIntolerance")]
+
+            assert reader.readable_values() == stored.expected["results"]
+            assert sorted(allergies) == sorted(ALLERGIES.values())
+        found = {mrn: ask(network, f"patient find {mrn} --node north")["patients"] for mrn in ("4713", "4715")}
+        assert found["4713"][0]["patient"] == stored.expected["charts"]["4713"]
+        assert "Jörg" in str(found["4715"])
+        assert "4712" in str(ask(network, "patient objections --node north"))
