@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from node.formats.analysis.contents import extract_embedded_contents
+from node.formats.analysis.identity_keys import RECORD_URN
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.extensions import DERIVED_SYSTEM, UNCONVERTED
 from node.formats.fhir.file_formats import CDA_ID, UNREADABLE, convert_to_r4
@@ -50,8 +51,23 @@ def possible_embedded_types(resource: dict[str, Any] | None, categories: Iterabl
 def _in_sections(document: dict[str, Any]) -> Iterator[str]:
     """Yield what the sections of a document hold. The entries of an unknown section of CDA may be anything."""
     for section in (each for each in values_at(document, "section") if isinstance(each, dict)):
+        if _is_imported(section):
+            continue
         known = match_section_types(values_at(section, "code.coding.code"), str(section.get("title", "")))
         yield from (kind for each in known for kind in each.types)
         # ``file_formats`` gives a CDA section the entry ``{}`` if it has coded entries.
         if not known and {} in values_at(section, "entry"):
             yield from ALL_KINDS
+
+
+def _is_imported(section: dict[str, Any]) -> bool:
+    """Tell whether each entry of a FHIR section and its subsections has become a record, or it says it is empty."""
+    within = [section]
+    for each in within:
+        entries = [*values_at(each, "entry")]
+        records = [name for name in values_at(each, "entry.reference") if str(name).startswith(RECORD_URN)]
+        subsections = [below for below in values_at(each, "section") if isinstance(below, dict)]
+        if len(records) < len(entries) or not (entries or subsections or "emptyReason" in each):
+            return False
+        within += subsections
+    return True

@@ -201,8 +201,10 @@ class IngestExecutor:
                 version, VersionDeduplicationFacts(plan.chart_records.patient, first, plan.facts(step, ids), lifted)
             )
         resource = step.delivery.resource
-        # Of other contents, ``resource`` may be only an outline, or a translation.
-        is_whole = step.delivery.content.startswith(b"{") or ConversionRoleFlags.ORIGINAL in step.metadata.role
+        # Of other contents, ``resource`` may be only an outline, or a translation. A FHIR document's references count,
+        # and ``resource`` does not have those that are stored.
+        is_as_stored = step.delivery.content.startswith(b"{") and (resource or {}).get("resourceType") != "Composition"
+        is_whole = is_as_stored or ConversionRoleFlags.ORIGINAL in step.metadata.role
         if resource and is_whole and resource["resourceType"] in (*ALL_KINDS, "Composition"):
             self._components.held.just_ingested.put(version, search_fields_of(resource, ()))
         elif step.delivery.original and step.decision.verdict in ADDING:  # It is a message.

@@ -82,7 +82,7 @@ OPENED_BYTES_MAX = 4 << 20
 OPENED_PER_TURN = 50
 PAUSE_S = 0.01
 _DATES_CHARACTERS_MAX = 512
-_FIELDS_REVISION = 2
+_FIELDS_REVISION = 3
 """Raise it when ``search_fields_of`` returns something else for the same content."""
 _RELEASE = f"{version('caretrace')}+{crc32(msgspec.json.encode(DATES)):x}.{_FIELDS_REVISION}"
 """Pages of another release, or for other search parameters, are rebuilt."""

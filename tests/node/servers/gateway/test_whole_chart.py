@@ -200,6 +200,37 @@ async def test_a_summary_has_the_safety_sections_and_never_says_that_nothing_is_
     assert all(each in traced for each in records)
 
 
+@pytest.mark.parametrize(
+    ("section", "is_whole"),
+    [
+        ({"entry": [{"reference": "urn:uuid:1"}]}, True),
+        ({"section": [{"entry": [{"reference": "urn:uuid:1"}]}]}, True),
+        ({"emptyReason": coded("nilknown", f"{TERMS}list-empty-reason")}, True),
+        ({}, False),
+        ({"entry": [{"reference": "urn:uuid:1"}, {"display": "Latex"}]}, False),
+        ({"entry": [{"reference": "urn:uuid:1"}, {"reference": "https://ehr.example/AllergyIntolerance/7"}]}, False),
+        ({"entry": [{"reference": "urn:uuid:1"}], "section": [{"title": "Food"}]}, False),
+    ],
+)
+async def test_the_section_of_a_fhir_document_is_a_gap_unless_all_its_entries_are_records(
+    north, south, consent, section, is_whole
+):
+    text = {"status": "generated", "div": '<div xmlns="http://www.w3.org/1999/xhtml">No known allergy</div>'}
+    document = {"resourceType": "Composition", "status": "final", "type": coded("60591-5"), "subject": PATIENT}
+    document |= {"date": "2026-01-10", "title": "Summary", "author": [{"display": "Dr. Test Author"}]}
+    document |= {"section": [{"code": coded("48765-2"), "text": text} | section]}
+    denial = ALLERGY | {"code": coded("716186003", "http://snomed.info/sct") | {"text": "No known allergy"}}
+    entries = [
+        {"fullUrl": f"urn:uuid:{place}", "resource": each, "request": {"method": "POST", "url": each["resourceType"]}}
+        for place, each in enumerate((document, denial))
+    ]
+    await north.ask(LABORATORY, "POST", "", json={"resourceType": "Bundle", "type": "transaction", "entry": entries})
+
+    shown = (await read_sections(south))["Allergies and intolerances"]["text"]["div"]
+
+    assert ("may be incomplete" not in shown, "Not current" not in shown) == (is_whole, is_whole)
+
+
 @pytest.mark.parametrize("unstated", ["", "category"])
 async def test_a_summary_names_its_gaps_and_the_older_results_that_it_leaves_out(
     north, south, deposit, consent, monkeypatch, unstated
