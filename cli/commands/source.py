@@ -79,7 +79,7 @@ from caretrace.protocol.ids import IdKind
 from cli.command import CommandGroup, CommandResult
 from cli.home import run_as_home_owner
 from cli.layout import format_fields, format_table, is_brief, printable
-from cli.options import operator_at_terminal, with_read_only_session
+from cli.options import encoding_option, operator_at_terminal, with_read_only_session
 from cli.progress import Progress
 from cli.prompts import print_status
 from cli.session import home_of_node
@@ -580,9 +580,10 @@ def _is_instant(text: str) -> bool:
     type=click.Choice(["report", "withdraw", "keep"]),
     help="What to do with records that a whole export no longer has.  [report]",
 )
+@encoding_option
 @with_read_only_session
 def ingest_bulk_export(
-    session: Session, path: Path, linked_only: bool, system: str, missing: str | None
+    session: Session, path: Path, linked_only: bool, system: str, missing: str | None, encoding: str
 ) -> CommandResult:
     """Ingest a Bulk Data export of any number of patients, and withdraw what it reports as deleted.
 
@@ -594,7 +595,7 @@ def ingest_bulk_export(
     """
     with TemporaryDirectory() as scratch:
         try:
-            index = BulkExportFileIndex(path, Path(scratch) / "index.db")
+            index = BulkExportFileIndex(path, Path(scratch) / "index.db", encoding)
         except InvalidExportError as error:
             raise CareTraceError("input.no_bundle", str(error)) from None
         with closing(index):

@@ -19,6 +19,7 @@ import msgspec
 from caretrace.hosts import is_loopback
 from caretrace.protocol.codec import MemberName
 from caretrace.protocol.codes import ROLES, SENSITIVITIES
+from caretrace.text import EncodingError, encoding_named
 from node.settings.variables import apply_variables
 from node.summary_definition import EHR_SEARCHES
 
@@ -178,6 +179,7 @@ class EhrSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
 
     A ``preset`` has what a vendor requires. ``practice`` is the number of the practice at athenahealth.
     ``export_types`` are the types of a Bulk Data export, if they are not those of the searches.
+    ``fhir_encoding`` is that of responses that are not in UTF-8.
     With a ``client_id``, the node logs in at ``token_url``, or where the EHR says, and asks for ``scope``. ``ca`` is a
     file with the certificate (PEM) of a private CA. ``searches`` are types, each with optional parameters. Charts
     are compared again after ``refresh_minutes``, and allergies and medicines at a read after ``fresh_seconds``.
@@ -196,6 +198,7 @@ class EhrSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     token_url: _WebAddress = ""
     scope: Annotated[str, msgspec.Meta(max_length=4096)] = ""
     ca: str = ""
+    fhir_encoding: str = ""
     searches: Annotated[tuple[_Search, ...], msgspec.Meta(min_length=1, max_length=64)] = EHR_SEARCHES
     export_types: Annotated[tuple[_ResourceType, ...], msgspec.Meta(max_length=64)] = ()
     refresh_minutes: Annotated[int, msgspec.Meta(ge=1, le=10_080)] = 60
@@ -574,6 +577,7 @@ def _check_ehr(config: Config, file_name: str) -> None:
             or (place and not is_loopback(place[0]) and not ehr.mllp_senders)
         )
         and "a sender can write to any chart, so list the IP addresses or networks that may send, such as 10.0.0.7",
+        "source.fhir_encoding": _encoding_problem(ehr.fhir_encoding),
         "source.time_zone": ehr.time_zone and not _is_zone(ehr.time_zone) and _UNKNOWN_ZONE,
         "source.sender_categories": _find_unknown_value(ehr.sender_categories, _RESULT_CATEGORIES),
         "source.sensitive_tests": _find_unknown_value(ehr.sensitive_tests, (*SENSITIVITIES, "genetics")),
@@ -629,9 +633,7 @@ def _check_log_sources(sources: Mapping[str, LogSourceSettings], file_name: str)
         problems = {
             "columns": missing and f"name the column for {', '.join(missing)}",
             "zone": each.zone and not _is_zone(each.zone) and _UNKNOWN_ZONE,
-            "encoding": each.encoding
-            and not _is_encoding(each.encoding)
-            and "unknown; write windows-1250, for example",
+            "encoding": _encoding_problem(each.encoding),
             "client": clients.count(each.client.casefold()) > 1 and "another source has the same client",
         }
         for setting, problem in problems.items():
@@ -651,12 +653,12 @@ def _is_zone(name: str) -> bool:
     return True
 
 
-def _is_encoding(name: str) -> bool:
+def _encoding_problem(name: str) -> str:
     try:
-        "a".encode(name)
-    except (LookupError, ValueError):
-        return False
-    return True
+        encoding_named(name or "utf-8")
+    except EncodingError:
+        return "unknown; write windows-1250, for example"
+    return ""
 
 
 def is_https_or_loopback(url: str) -> bool:

@@ -105,8 +105,10 @@ def test_an_export_registers_patients_without_a_key_and_later_ones_need_no_patie
     write(
         tmp_path / "a/rest.jsonl", prescription, entry("Condition", "1", "Asthma"), end="\r\n\r\n", encoding="utf-8-sig"
     )
-    left_out = network.ask("source", "import", str(tmp_path / "a"), "--linked-only", *NORTH)
-    done = network.ask("source", "import", str(tmp_path / "a"), *NORTH)
+    importing = ("source", "import", str(tmp_path / "a"), *NORTH)
+    assert "line 1: it is not in UTF-8; name its encoding with --encoding" in network.run(*importing).stderr
+    left_out = network.ask(*importing, "--encoding", "windows-1252", "--linked-only")
+    done = network.ask(*importing, "--encoding", "windows-1252")
     assert (left_out["patients"], done["patients"], done["problems"]) == ({"patient.unknown": 1}, {"registered": 1}, 0)
     names = network.nodes["north"].patient_search.names
     assert (names.by_mrn(f"{SYSTEM}|1").person.family, names.by_mrn(f"{SYSTEM}|2")) == ("Müller", None)

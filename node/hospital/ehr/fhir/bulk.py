@@ -22,7 +22,7 @@ name and the line's number under ``Condition``.
 
 import re
 import sqlite3
-from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
+from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -35,11 +35,12 @@ import msgspec
 
 from caretrace.keys.private_file import private_writer, write_private
 from caretrace.protocol.codes import CATEGORIES
+from caretrace.text import EncodingError, decode_text
 from node.formats.analysis.bundles import INLINED_TYPES
 from node.formats.analysis.classification import PEOPLE_AND_PLACES
 from node.formats.analysis.identity_keys import references_and_urls_in, to_relative_reference, without_version
 from node.formats.fhir.elements import values_at
-from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, as_utf8
+from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX
 from node.formats.fhir.patient_matching import sanitise_text, subject_references_of
 from node.hospital.ehr.fhir.client import (
     NAME,
@@ -153,12 +154,12 @@ def patients_in_download(folder: Path, system: str) -> list[str]:
 
 
 def _readable_resources(paths: Sequence[Path]) -> Iterator[dict[str, Any]]:
-    """Yield the resources of some files. ``source import`` reports the lines that are none."""
+    """Yield the resources of some files, for their ids. ``source import`` reports the lines that it cannot read."""
     for path in paths:
         with path.open("rb") as file:
             while line := file.readline(RESOURCE_BYTES_MAX + 1):
                 with suppress(ValueError, RecursionError):
-                    yield msgspec.json.decode(_plain(line), type=dict[str, Any])
+                    yield msgspec.json.decode(line.decode("utf-8-sig", "replace"), type=dict[str, Any])
 
 
 def _finished(ehr: EhrClient, url: str, sleep: Callable[[float], object]) -> EhrResponse:
@@ -236,12 +237,13 @@ class BulkExportFileIndex:
         extent: what the export covers. Without a manifest, its time is that of its oldest file.
     """
 
-    def __init__(self, path: Path, index_file: Path) -> None:
-        """Read a file, or all NDJSON files of a folder.
+    def __init__(self, path: Path, index_file: Path, encoding: str = "") -> None:
+        """Read a file, or all NDJSON files of a folder. They are in UTF-8, unless ``encoding`` names another.
 
         Raises:
-            InvalidExportError: there is none, or one is not text in UTF-8.
+            InvalidExportError: there is none, or one is compressed or in UTF-16.
         """
+        self._encoding = encoding
         listed = sorted(path.iterdir()) if path.is_dir() else []
         self._paths = [each for each in listed if _is_export_file(each)] if listed else [path]
         if packed := [each.name for each in listed if each.suffix.lower() in (".gz", ".zip")]:
@@ -302,7 +304,7 @@ class BulkExportFileIndex:
         for number, start, length in self._rows("SELECT file, start, length FROM lines WHERE name = ?", name):
             with self._paths[number].open("rb") as file:
                 file.seek(start)
-                return _plain(file.read(length))
+                return _plain(file.read(length), self._encoding)
         return b""
 
     def batches(self, patient: str) -> Iterator[dict[str, bytes]]:
@@ -343,7 +345,7 @@ class BulkExportFileIndex:
                     raise InvalidExportError(f"{path} has a line of more than {RESOURCE_BYTES_MAX} bytes")
                 place += 1
                 try:
-                    if content := _plain(line):
+                    if content := _plain(line, self._encoding):
                         self._add(msgspec.json.decode(content, type=dict[str, Any]), (file_index, start, len(line)))
                 except (ValueError, RecursionError) as error:
                     self._add_fault(f"{path.name}, line {place}: {sanitise_text(str(error))}", line)
@@ -425,9 +427,11 @@ def _changed_ms(path: Path) -> int:
     return path.stat().st_mtime_ns // 1_000_000
 
 
-def _plain(line: bytes) -> bytes:
-    line = line.removeprefix(BOM_UTF8).strip()
-    return as_utf8(line)[0] if line else line
+def _plain(line: bytes, encoding: str) -> bytes:
+    try:
+        return decode_text(line, encoding).encode().strip()
+    except EncodingError:
+        raise ValueError(f"it is not in {(encoding or 'UTF-8').upper()}; name its encoding with --encoding") from None
 
 
 def _patient_of(resource: dict[str, Any]) -> str | None:

@@ -13,8 +13,11 @@ Callers must know whether one request has failed, or the whole EHR:
 * After a 401 the client logs in again. A second 401 is an outage, unless the token still works for a patient search.
 
 An incomplete result must not look complete. So a search has a ``warning`` if a later page is missing, if the EHR counts
-more results than it sends, or if it reports that some may be missing. A 404 that is a web page does not mean "deleted",
-because a proxy may have sent it. A link to a next page on another host is refused: it would get the token.
+more results than it sends, or if it reports that some may be missing. It also has one if a page repeats an earlier
+result, and no total shows that all have arrived: the order has changed between the pages, so another may be on none.
+
+A 404 that is a web page does not mean "deleted", because a proxy may have sent it. A link to a next page on another
+host is refused: it would get the token.
 
 Example: page 3 of ``Condition?patient=17`` answers 500, and the probe works. The result has the resources of two pages,
 a warning, and ``has_failed``. If the probe fails too, the search raises ``EhrDownError``.
@@ -35,10 +38,11 @@ import msgspec
 
 from caretrace.keys.certificates import CertificateError, read_certificates
 from caretrace.operations.source import RESOURCE_NAME
+from caretrace.text import EncodingError, decode_text
 from node import http_client
 from node.formats.analysis.identity_keys import references_and_urls_in, to_relative_reference
 from node.formats.fhir.elements import values_at
-from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, as_utf8
+from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX
 from node.formats.fhir.mrn import Mrn
 from node.formats.fhir.patient_matching import sanitise_text
 from node.hospital.ehr.fhir.outcomes import (
@@ -74,6 +78,7 @@ PROBE_MRN = "caretrace-check"
 """Nobody has this MRN. A search for it shows whether the EHR works."""
 _RESTRICTED = {"system": "http://terminology.hl7.org/CodeSystem/v3-Confidentiality", "code": "R"}
 _TRANSIENT = {"transient", "lock-error", "no-store", "timeout", "throttled"}
+_OVERLAP = "the EHR's pages repeat a result, so another may be missing; add _sort=_id to this type in source.searches"
 _INCOMPLETE = "the EHR says that its answer is incomplete: "
 
 T = TypeVar("T")
@@ -119,6 +124,12 @@ class EhrResponse(NamedTuple):
         """The ``Content-Type`` without its parameters."""
         return self.headers.get("Content-Type", "").partition(";")[0].strip().lower() or "text/plain"
 
+    @property
+    def charset(self) -> str:
+        """The encoding that the ``Content-Type`` names; empty if none."""
+        found = re.search(r'(?i)charset="?([\w.:-]+)', self.headers.get("Content-Type", ""))
+        return found[1] if found else ""
+
 
 class EhrSearchResult(NamedTuple):
     """The resources of a search by type and id, as the EHR wrote them. ``warning`` says why some may be missing.
@@ -139,8 +150,13 @@ class _Head(msgspec.Struct, rename="camel"):
     id: str | int = ""
 
 
+class _Search(msgspec.Struct):
+    mode: str | None = None
+
+
 class _Entry(msgspec.Struct):
     resource: msgspec.Raw = msgspec.Raw(b"null")
+    search: _Search | None = None
 
 
 class _Link(msgspec.Struct):
@@ -154,6 +170,29 @@ class _Page(msgspec.Struct, rename="camel"):
     link: list[_Link] | None = None
     entry: list[_Entry] | None = None
     meta: dict[str, Any] | None = None
+
+
+class _MatchCount:
+    """Tells whether the pages of a search have had all its matches. Included resources and outcomes are no matches."""
+
+    def __init__(self) -> None:
+        self._names = set[str]()
+        self._total = 0
+        self._largest_page = 0
+        self._has_overlap = False
+
+    def add_page(self, matches: set[str], total: int | None) -> None:
+        self._has_overlap |= not self._names.isdisjoint(matches)
+        self._names |= matches
+        self._total = max(self._total, total or 0)
+        self._largest_page = max(self._largest_page, len(matches))
+
+    def warnings(self) -> Iterator[str]:
+        if self._total > len(self._names):
+            yield f"the EHR counts {self._total} results, but has sent {len(self._names)}"
+        # The total of some EHRs is that of the page, which proves nothing.
+        elif self._has_overlap and not self._largest_page < self._total == len(self._names):
+            yield _OVERLAP
 
 
 class _Token(msgspec.Struct):
@@ -207,7 +246,7 @@ def decode_ehr_response(body: bytes, response_type: type[T], what: str) -> T:
         EhrError: it is something else.
     """
     try:
-        return msgspec.json.decode(as_utf8(body)[0], type=response_type, strict=False)
+        return msgspec.json.decode(decode_text(body), type=response_type, strict=False)
     except (ValueError, RecursionError) as error:
         raise EhrError(f"the EHR's response is not {what} in JSON: {sanitise_text(str(error))}") from None
 
@@ -257,29 +296,27 @@ class EhrClient:
         warnings = list[str]()
         url = f"{self.base}/{query}{self.plan.parameters}"
         issues = list[dict[str, Any]]()
-        others = 0
-        total = 0
+        count = _MatchCount()
         errors = list[EhrError]()
         is_by_mrn = query.startswith("Patient?identifier=")
         if is_by_mrn:
             self._probe_url = f"{self.base}/{query.partition('%7C')[0]}%7C{PROBE_MRN}{self.plan.parameters}"
         for page in self._pages(url, errors):
-            for content in (bytes(each.resource) for each in page.entry or ()):
-                name = relative_reference_of(content)
+            matches = set[str]()
+            for entry in page.entry or ():
+                name = relative_reference_of(content := bytes(entry.resource))
                 if NAME.fullmatch(name) and name.startswith(f"{kind}/"):
                     found[name] = content
-                    continue
-                others += 1
-                if name.partition("/")[0] == "OperationOutcome":
+                    if not (entry.search and entry.search.mode == "include"):
+                        matches.add(name)
+                elif name.partition("/")[0] == "OperationOutcome":
                     issues += issues_of(_as_json(content))
                 elif name.partition("/")[0] in (kind, ""):
                     warnings.append("the EHR has sent an entry without a resource, or without a valid id")
             if "REDACTED" in values_at(page.meta or {}, "security.code"):
                 warnings.append("the EHR marks its response as redacted")
-            total = max(total, page.total or 0)
-        warnings += map(str, errors)
-        if total > len(found) + others:
-            warnings.append(f"the EHR counts {total} results, but has sent {len(found)}")
+            count.add_page(matches, page.total)
+        warnings += (*map(str, errors), *count.warnings())
         # An unknown warning must not block the sync of a patient whom the EHR has found.
         is_warning = reports_missing_results if kind == "Patient" and found else may_have_missing_results
         if said := [*dict.fromkeys(issue_message(each) for each in issues if is_warning(each))]:
@@ -362,10 +399,14 @@ class EhrClient:
             if error.status in gone and (error.status == 410 or not isinstance(error, _ForeignRefusalError)):
                 return None
             raise
-        with suppress(ValueError):
-            if relative_reference_of(content := as_utf8(reply.body)[0]) == name:
+        is_file = name.startswith("Binary/") and reply.media_type != FHIR_JSON
+        try:
+            if relative_reference_of(content := self._json_in_utf8(reply)) == name:
                 return content
-        if name.startswith("Binary/") and reply.media_type != FHIR_JSON:
+        except EhrError:
+            if not is_file:
+                raise
+        if is_file:
             file = {"contentType": reply.media_type, "data": b64encode(reply.body).decode()}
             return msgspec.json.encode({"resourceType": "Binary", "id": name.partition("/")[2], **file})
         raise EhrRefusedError("the EHR did not return the requested resource in JSON")
@@ -437,7 +478,7 @@ class EhrClient:
             while url:
                 if url in seen or len(seen) == PAGES_MAX or size_bytes > SEARCH_BYTES_MAX:
                     raise EhrRefusedError(f"the search's pages form a loop, or exceed {SEARCH_BYTES_MAX} bytes")
-                body = self.request(url).body
+                body = self._json_in_utf8(self.request(url))
                 page = decode_ehr_response(body, _Page, "a Bundle")
                 size_bytes = size_bytes + len(body)
                 if page.resource_type != "Bundle":
@@ -451,6 +492,15 @@ class EhrClient:
             if not seen or isinstance(error, EhrDownError):
                 raise
             errors.append(type(error)(f"the pages after page {len(seen)} are missing: {error}"))
+
+    def _json_in_utf8(self, reply: EhrResponse) -> bytes:
+        """FHIR requires UTF-8, and web servers label that wrongly. So a stated encoding counts only for other bytes."""
+        with suppress(EncodingError):
+            return decode_text(reply.body).encode()
+        try:
+            return decode_text(reply.body, self._settings.fhir_encoding or reply.charset).encode()
+        except EncodingError as error:
+            raise EhrError(f"the EHR's response cannot be read: {error}; set source.fhir_encoding") from None
 
     def _next_page(self, url: str, page: _Page) -> str:
         link = next((each.url for each in page.link or () if each.relation == "next" and each.url), "")

@@ -1,5 +1,6 @@
 """The client of an EHR logs in, follows pages, waits when told to, and doubts a partial answer."""
 
+import json
 import os
 import shutil
 import time
@@ -169,6 +170,65 @@ def test_an_answer_that_is_no_whole_result_is_an_error_and_never_an_empty_result
     answer_once(server, answer)
 
     with pytest.raises(EhrError, match=words):
+        client.search(SEARCH)
+
+
+@pytest.mark.parametrize(
+    ("pages", "total", "words"),
+    [
+        (["a b", "c d"], None, ""),
+        (["a b", "b c"], None, "pages repeat a result"),
+        (["a b", "b c"], 2, "pages repeat a result"),
+        (["a b", "b c"], 4, "counts 4 results, but has sent 3"),
+        (["a b", "b c", "d"], 4, ""),
+        (["a a", "b c"], None, ""),
+        (["a b +x", "c +x"], None, ""),
+        (["a b +x", "c"], 4, "counts 4 results, but has sent 3"),
+        (["a b +Practitioner/x", "c"], 4, "counts 4 results, but has sent 3"),
+    ],
+)
+def test_pages_that_may_have_skipped_a_result_give_a_warning(client, server, pages, total, words):
+    def listed(name):
+        kind, _, own_id = name.lstrip("+").rpartition("/")
+        resource = {"resourceType": kind or "Condition", "id": own_id}
+        return {"resource": resource, "search": {"mode": "include" if "+" in name else "match"}}
+
+    def page(path):
+        number = int(path.partition("&page=")[2] or 0)
+        link = [{"relation": "next", "url": f"{SEARCH}&page={number + 1}"}] if pages[number + 1 :] else []
+        return bundle(total=total, link=link, entry=[*map(listed, pages[number].split())])
+
+    server.intercept = lambda path: page(path) if path.startswith("Condition") else None
+
+    doubt = client.search(SEARCH).warning
+
+    assert (words in doubt, bool(doubt)) == (True, bool(words))
+
+
+@pytest.mark.parametrize(
+    ("encoding", "label", "setting"),
+    [
+        ("utf-8", "; charset=ISO-8859-1", ""),
+        ("utf-8", "", "windows-1250"),
+        ("utf-16", "", ""),
+        ("cp1250", '; charset="windows-1250"', ""),
+        ("cp1250", "; charset=UTF-8", "windows-1250"),
+    ],
+)
+def test_a_response_is_read_as_utf8_or_by_its_stated_encoding(home, server, clock, encoding, label, setting):
+    settings = EhrSettings(fhir=server.base, client_id=CLIENT, fhir_encoding=setting)
+    page = json.dumps(bundle(entry("Condition", "c1", "Jad pszczoły"))[2], ensure_ascii=False)
+    answer_once(server, (200, {"Content-Type": f"application/fhir+json{label}"}, page.encode(encoding)))
+
+    found = EhrClient(home, settings, clock.wall_ms, clock.sleep).search(SEARCH)
+
+    assert "Jad pszczoły" in found.resources["Condition/c1"].decode()
+
+
+def test_a_code_page_that_nobody_states_is_refused_with_the_setting(client, server):
+    answer_once(server, (200, {}, '{"resourceType": "Bundle", "id": "ł"}'.encode("cp1250")))
+
+    with pytest.raises(EhrError, match=r"not in UTF-8; set source\.fhir_encoding"):
         client.search(SEARCH)
 
 
