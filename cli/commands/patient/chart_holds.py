@@ -97,6 +97,8 @@ def _change(session: Session, patient: str, reason: str, *, is_frozen: bool) -> 
     found, _ = call_operation(session, CHANGE_FREEZE, request)
     if is_frozen:
         sentence = f"Froze the chart of {patient}."
+    elif any(each.patient != request.patient for each in found.freezes):
+        sentence = f"A chart that is merged with that of {patient} is still frozen. Unfreeze it too."
     else:
         sentence = f"The chart of {patient} is not frozen by this hospital now."
     return _freezes(found, "the chart is not frozen", sentence)

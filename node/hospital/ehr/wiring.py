@@ -53,7 +53,7 @@ from node.hospital.ehr.hl7.unprocessed import UnprocessedMessageEffects
 from node.hospital.ehr.identity.activation import ChartActivationService
 from node.hospital.ehr.identity.discovery import PatientDiscoveryWorker
 from node.hospital.ehr.identity.matched_charts import MatchedChartFinder
-from node.hospital.ehr.identity.merged_restrictions import MrnRestrictionCopier
+from node.hospital.ehr.identity.merged_restrictions import MrnRestrictions
 from node.hospital.ehr.identity.mrn_moves import MrnMoveService
 from node.hospital.ehr.identity.named_matches import NamedMatchExchange
 from node.hospital.ehr.identity.partner_mrns import PartnerMrnResolver
@@ -129,7 +129,7 @@ class EhrConnector:
         self.client = ehr = EhrClient(home, settings, context.wall_ms, sleep_blocking)
         self.progress = progress = SyncStateStore(data_keys)
         former = InheritedSyncIndexMerger(context, data_keys, mrn_index, ehr.base or UNKNOWN_SERVER)
-        restrictions = MrnRestrictionCopier(registrar, patient_erasure)
+        restrictions = MrnRestrictions(registrar, patient_erasure)
         entries = MpiStore(context, config, data_keys, mrn_index, search.names, registrar)
         targets = ChartLocks(context, entries, intake, progress, former)
         situations = SituationReader(context, data_keys, entries, progress.histories, holds)
@@ -149,7 +149,7 @@ class EhrConnector:
         self.discovery.on_link_changed.append(self.activations.worker.on_link_changed)
         mover = MrnMover(ingest)
         self.moves = MrnMoveService(mover, index, search.on_move)
-        self.merges = merges = PatientMergeReconciler(index, intake, targets, progress, restrictions)
+        self.merges = merges = PatientMergeReconciler(index, intake, targets, progress)
         self.unassigned = UnassignedRecords(index, mover, merges)
         self.moved_visits = MovedVisits(ingest, index, intake)
         self.pulls = pulls = ChartSynchroniser(context, settings, ehr, entries, intake, targets, merges, progress)

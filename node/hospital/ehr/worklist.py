@@ -435,10 +435,10 @@ class IdentityReviewWorklist:
     def _merged_restriction_tasks(self, chart: bytes, by: str) -> Iterator[_Task]:
         """Name the merged charts that close this one. They do not follow it, because the merge may be wrong."""
         situations = self._index.treatments.situations
-        restrictions = self._merges.restrictions
+        restrictions = self._index.restrictions
         for merged in self._index.person_of(chart).merged:
-            code = situations.refusal_code(merged)
-            if code in ("", situations.refusal_code(chart)):
+            code = situations.own_refusal_code(merged)
+            if code in ("", situations.own_refusal_code(chart)):
                 continue
             mrns = self._store.mrn_index.mrns_of(merged)
             entry = self._entry_of(merged)

@@ -213,7 +213,7 @@ class MessageStore:
 
     async def shows_notices(self, reader: bytes, patient: bytes) -> bool:
         """Tell whether one of a patient's ``readers`` may see what has no labels, such as the name of a product."""
-        if await in_thread(self._chart_holds.freezes, patient, reads_only=True):
+        if await in_thread(self._chart_holds.group_freezes, patient, reads_only=True):
             return False
         if reader == patient:
             return True

@@ -205,12 +205,18 @@ class RematchChartEffect(NamedTuple):
     was_held: bool = False
 
 
-class CopyRestrictions(NamedTuple):
-    """Give the MRN ``new`` the objection and the protections of ``old``."""
+class CarryRestrictions(NamedTuple):
+    """Give a patient's ``new`` MRN the objection and the protections of her ``old`` one."""
 
     old: str
     new: str
-    is_merge: bool
+
+
+class MergeMrns(NamedTuple):
+    """Let the survivor inherit the duplicate's restrictions, until the merge is undone."""
+
+    duplicate: str
+    survivor: str
 
 
 class AttachMrn(NamedTuple):
@@ -239,7 +245,9 @@ class UnmergeMrns(NamedTuple):
     misfits: tuple[str, ...]
 
 
-IndexEffect = StartTreatmentEffect | RematchChartEffect | CopyRestrictions | AttachMrn | LinkCharts | UnmergeMrns
+IndexEffect = (
+    StartTreatmentEffect | RematchChartEffect | CarryRestrictions | MergeMrns | AttachMrn | LinkCharts | UnmergeMrns
+)
 
 
 class MpiTransition(NamedTuple):
@@ -505,7 +513,7 @@ def _relate_mrns(survivor: MpiEntry, duplicate: MpiEntry, event: MrnRelationRepo
 
 def _merge_entries(survivor: MpiEntry, duplicate: MpiEntry, how: str, *, has_two_ids: bool) -> MpiTransition:
     is_renumbering = how == "renumber"
-    effects: list[IndexEffect] = [CopyRestrictions(duplicate.mrn, survivor.mrn, not is_renumbering)]
+    effects: list[IndexEffect] = [(CarryRestrictions if is_renumbering else MergeMrns)(duplicate.mrn, survivor.mrn)]
     stays_without_chart = not duplicate.chart and (is_renumbering or not survivor.chart)
     if stays_without_chart and not has_two_ids:
         survivor = survivor.changed(merged_with=survivor.state.merged_with | {duplicate.mrn})

@@ -35,6 +35,7 @@ from node.hospital.people.tombstone import Tombstone, TombstoneCipher, Tombstone
 from node.hospital.people.tombstone_effects import TombstoneEffects, match_tombstone
 from node.hospital.people.tombstone_exchange import MEMBER_BYTES_MAX, TombstoneExchange
 from node.hospital.people.tombstone_replay import TombstoneReplay
+from node.hospital.people.unclaimed import ChartOptOutStore
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, VaultError
 from node.hospital.vault.table_rules import Components, Drop, ForgottenPatient, Keep, Key
@@ -242,6 +243,7 @@ class PatientErasureService(Worker[str]):
         self._cipher = TombstoneCipher(data.data_keys, context.custodian.encryption_secrets[:1])
         self._eraser = _Eraser(data)
         self._relations = ChartRelationStore(data.data_keys)
+        self._objections = ChartOptOutStore(data.data_keys)
         self._replay = TombstoneReplay(context.member, tombstone_file, self._cipher, data.data_keys, data.mrn_index)
         self._removing = trio.Lock()
         self._unannounced: list[bytes] = []
@@ -296,6 +298,9 @@ class PatientErasureService(Worker[str]):
         except VaultError:
             self.replay_soon()
             raise
+        if is_withdrawn and not origin:
+            await in_thread(self._objections.end_inherited, mrns)
+            self.announce_changes_soon()
         await self.on_objection(mrns)
         return await self.exchange.announce(made)
 

@@ -6,6 +6,9 @@ others as gaps.
 A link's ``grade`` is ``match``, ``possible``, ``distinct`` (two people) or ``ended``. Two charts are *merged* if both
 have an MRN here, and this hospital's EHR or desk has matched them. A chart *inherits* the links of those merged with
 it. An account has *activated* an unclaimed chart if its patient has added that chart to it by letter.
+
+The hospital's patient is the *group* of charts that it has merged (docs/adr/0088). A restriction stays on the chart or
+the MRN where it was made, and each decision reads the whole group. Permissions stay with their chart.
 """
 
 from collections.abc import Iterable, Iterator
@@ -13,7 +16,9 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from caretrace.protocol.declaring import StateReader
+from node.formats.fhir.mrn import is_resource_id
 from node.hospital.people.linked_charts import ChartLink, ChartRelationStore, StoredChartRelations
+from node.hospital.people.mrn_index import MrnIndex
 from node.ledger.contracts.entries import PEOPLE, are_same_member
 from node.ledger.contracts.people import was_registered_without_key
 from node.ledger.contracts.signers import is_unclaimed_patient
@@ -120,6 +125,16 @@ def merged_group(store: ChartRelationStore, chart: bytes) -> dict[bytes, StoredC
                 group[link.chart] = store.relations(link.chart)
                 pending.append(link.chart)
     return group
+
+
+def group_mrns(store: ChartRelationStore, mrn_index: MrnIndex, mrns: Iterable[str]) -> list[str]:
+    """Return some MRNs, and then the others of their charts and of the charts merged with those. This blocks."""
+    found = dict.fromkeys(mrns)
+    with store.cached_reads():
+        # Two systems may use one resource id for different patients.
+        charts = dict.fromkeys(mrn_index.owner(each) for each in found if not is_resource_id(each))
+        members = dict.fromkeys(member for chart in filter(None, charts) for member in merged_group(store, chart))
+        return [*found | dict.fromkeys(mrn for member in members for mrn in mrn_index.mrns_of(member))]
 
 
 def named_beside(store: ChartRelationStore, chart: bytes, matches: Iterable[bytes]) -> list[bytes]:

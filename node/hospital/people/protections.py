@@ -4,8 +4,12 @@ Both are flags on the hospital's MRNs, because such a patient may have neither a
 ``node.hospital.people.patient_erasure`` has the other members keep the flags, so that they outlast the disk.
 
 A flag has a *reason*, which is stored text. It says what has set the flag, such as a label or a field of HL7 v2. An
-opt-out's reason begins with ``OPT_OUT``. A merge copies a flag to the survivor as ``REASON from MRN``, so that undoing
-the merge can end exactly these copies.
+opt-out's reason begins with ``OPT_OUT``.
+
+A flag stays on the MRN under which it was set, and decisions read the patient's whole group (``person``). Charts do not
+show every merge: a protected patient often has none. So a merge sets the mark ``merge from MRN`` on the survivor, which
+then *inherits* each flag of that MRN as ``REASON from MRN``. Only the end of an inherited flag is stored. It leaves the
+original as it is, because the merge may be wrong. Releases up to 0.13.2 stored such flags as copies, without a mark.
 
 The *policy* says what a protection does. With ``closed``, the patient gets no unclaimed chart, and an emergency reads
 only if she has a key. With ``emergency``, consents and emergencies permit reads, but no treatment does. With ``open``,
@@ -29,6 +33,9 @@ from node.formats.fhir.privacy_choices import (
 from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.threads import in_thread
 from node.hospital.member.unknown_codes import UnknownCodeCounts
+from node.hospital.people.linked_charts import ChartRelationStore
+from node.hospital.people.mrn_index import MrnIndex
+from node.hospital.people.person import group_mrns
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.table_rules import Import, Keep, Key, Merger, Stage
 from node.hospital.vault.tables import Table
@@ -48,6 +55,9 @@ _FORGOTTEN = "forgotten"
 _MOVED_OBJECTION = "moved objection"
 _NO_PROTECTIONS = {_FORGOTTEN, _MOVED_OBJECTION}
 _FROM = " from "
+_MERGE = "merge"
+MERGE_MARK = _MERGE + _FROM
+_INHERITED_OBJECTION = "objection" + _FROM
 
 
 class ProtectionFlag(NamedTuple):
@@ -62,6 +72,18 @@ class ProtectionFlag(NamedTuple):
     def marks_erasure(self) -> bool:
         """Whether it says that the patient was forgotten. The erasure's own tombstone sets it again."""
         return self.reason == _FORGOTTEN
+
+
+class MergedMrn(NamedTuple):
+    """An MRN that was merged into another one, written with that one's system and its normalised value, ``origin``.
+
+    The survivor has withdrawn the objections that it had inherited up to ``withdrawn_ms``.
+    """
+
+    mrn: str
+    origin: str
+    merged_ms: int
+    withdrawn_ms: int
 
 
 def protection_flags_from_ehr(patients: Iterable[dict[str, Any]]) -> dict[str, bool]:
@@ -104,6 +126,8 @@ class PatientProtections:
     ) -> None:
         """Store them with the data keys, so that every backup has them."""
         self._rows = PROTECTIONS.open(data_keys)
+        self._relations = ChartRelationStore(data_keys)
+        self._mrn_index = MrnIndex(data_keys)
         self._wall_ms = wall_ms
         self.policy = policy
         self.unknown_labels = UnknownCodeCounts()
@@ -116,13 +140,21 @@ class PatientProtections:
 
     def policy_for(self, mrns: Iterable[str]) -> ProtectionPolicy:
         """Return what the hospital has decided for the patient with these MRNs; ``open`` if nothing protects them."""
-        reasons = self._reasons(mrns) - _NO_PROTECTIONS
+        return self.policy_under(self.group_mrns(mrns))
+
+    def group_mrns(self, mrns: Iterable[str]) -> list[str]:
+        """Return all MRNs that the patient with these has in the charts that this hospital has merged."""
+        return group_mrns(self._relations, self._mrn_index, mrns)
+
+    def policy_under(self, mrns: Iterable[str]) -> ProtectionPolicy:
+        """Like ``policy_for``, but without the rest of the group. It only tells where a protection is."""
+        reasons = {*filter(_protects, self._reasons(mrns))}
         if self.policy == "open" and any(reason.startswith(OPT_OUT) for reason in reasons):
             return "emergency"  # The hospital may overrule its own labels, but not her refusal.
         return self.policy if reasons else "open"
 
     def opt_out_sources(self, mrns: Iterable[str]) -> dict[str, bool]:
-        """Return where the EHR has stated a patient's general refusals: True for her own, False for a merge's copy."""
+        """Return where the EHR has stated a patient's general refusals: True for her own, False if inherited."""
         flags = sorted(reason for reason in self._reasons(mrns) if reason.startswith(OPT_OUT))
         own = {source_of_opt_out(flag) for flag in flags if _FROM not in flag}
         return {source: source in own for source in map(source_of_opt_out, flags)}
@@ -165,25 +197,37 @@ class PatientProtections:
         """Store that an MRN leaves a chart to which its patient has objected."""
         await self.learn([mrn], {_MOVED_OBJECTION: True})
 
-    async def copy_flags(self, old: str, new: str, origin: str) -> None:
-        """Give an MRN the protections of another one. Those with an ``origin`` can be taken back."""
-        reasons = await in_thread(self._reasons, [old]) - (_NO_PROTECTIONS if origin else {_FORGOTTEN})
+    async def copy_flags(self, old: str, new: str) -> None:
+        """Give a patient's new MRN the flags of her old one."""
+        reasons = await in_thread(self._reasons, [old]) - {_FORGOTTEN}
+        await self.learn([new], {each: True for each in reasons if not each.startswith(MERGE_MARK)})
+
+    async def mark_merge(self, duplicate: str, survivor: str) -> None:
+        """Let an MRN inherit the present and future restrictions of another one."""
+        await self.learn([survivor], {MERGE_MARK + normalise_mrn(duplicate): True})
+
+    async def end_merge(self, duplicate: str, survivor: str) -> None:
+        """End the mark of a merge, and the flags that the survivor has from the duplicate."""
+        reasons = await in_thread(self._reasons, [survivor])
         await self.learn(
-            [new], {each.partition(_FROM)[0] + _FROM + origin if origin else each: True for each in reasons}
+            [survivor], {each: False for each in reasons if each.endswith(_FROM + normalise_mrn(duplicate))}
         )
 
-    async def remove_copied_flags(self, mrn: str, origin: str) -> None:
-        """End the protections that an MRN has got from an origin."""
-        reasons = await in_thread(self._reasons, [mrn])
-        await self.learn([mrn], {each: False for each in reasons if each.endswith(_FROM + origin)})
+    def merged_into(self, mrn: str) -> list[MergedMrn]:
+        """Return the MRNs whose restrictions this one inherits."""
+        return [*_merged_mrns(self._stored(mrn))] if _has_system(mrn) else []
+
+    def end_inherited_objection(self, mrn: str, origin: str, time_ms: int) -> None:
+        """Store that the survivor of a merge has withdrawn the objections that it has inherited until some time."""
+        self.merge([ProtectionFlag(mrn, _INHERITED_OBJECTION + origin, time_ms, False)])
 
     def ended_on_survivor(self, retired: str, survivors: Iterable[str]) -> set[str]:
-        """Return the protections of a merged MRN whose copies the EHR has ended since."""
+        """Return the protections of a merged MRN that the EHR has since ended on the survivor."""
         ended = [each for mrn in survivors for each in self._of(mrn) if not each.is_set]
         reasons = set()
         for flag in self._of(retired):
-            copy = flag.reason.partition(_FROM)[0] + _FROM + normalise_mrn(retired)
-            if flag.is_set and any(each.reason == copy and each.time_ms >= flag.time_ms for each in ended):
+            inherited = _inherited(flag.reason, normalise_mrn(retired))
+            if flag.is_set and any(each.reason == inherited and each.time_ms >= flag.time_ms for each in ended):
                 reasons.add(flag.reason)
         return reasons
 
@@ -205,11 +249,12 @@ class PatientProtections:
         changes = list[ProtectionFlag]()
         with self._changing:
             for mrn in filter(_has_system, mrns):
-                known = {(each.mrn, each.reason): each.is_set for each in self._of(mrn)}
+                flags = self._of(mrn)
+                known = {(each.mrn, each.reason): each.is_set for each in flags}
                 wanted = {key: False for key in known if any(f"{key[1]} ".startswith(f"{e} ") for e in ended)}
                 wanted |= {(mrn, reason): True for reason in added}
                 # The later one wins, also if the clock was set back.
-                time_ms = max([self._wall_ms(), *(each.time_ms + 1 for each in self._read(mrn))])
+                time_ms = max([self._wall_ms(), *(each.time_ms + 1 for each in (*self._read(mrn), *flags))])
                 changes += [
                     ProtectionFlag(*key, time_ms, new) for key, new in wanted.items() if new != known.get(key, False)
                 ]
@@ -237,12 +282,45 @@ class PatientProtections:
         today = datetime.fromtimestamp(self._wall_ms() / 1000, UTC).date()
         return flag.reason.startswith(OPT_OUT) and has_opt_out_expired(flag.reason, today)
 
-    def _of(self, mrn: str) -> list[ProtectionFlag]:
+    def _of(self, mrn: str, passed: frozenset[str] = frozenset()) -> list[ProtectionFlag]:
+        """Return an MRN's flags, with those that it inherits. ``passed`` ends a circle of merges."""
+        stored = self._stored(mrn)
+        if not stored:
+            return []
+        passed |= {normalise_mrn(mrn)}
+        inherited = [
+            ProtectionFlag(mrn, _inherited(flag.reason, merged.origin), max(flag.time_ms, merged.merged_ms), True)
+            for merged in _merged_mrns(stored)
+            if merged.origin not in passed
+            for flag in self._of(merged.mrn, passed)
+            if flag.is_set and _protects(flag.reason)
+        ]
+        newest_ms = {each.reason: each.time_ms for each in sorted(stored, key=lambda each: each.time_ms)}
+        newer = {each.reason: each for each in inherited if each.time_ms > newest_ms.get(each.reason, -1)}
+        return [*(each for each in stored if each.is_set or each.reason not in newer), *newer.values()]
+
+    def _stored(self, mrn: str) -> list[ProtectionFlag]:
         return [each for each in self._read(mrn) if _has_same_system(mrn, each.mrn)]
 
     def _read(self, mrn: str) -> list[ProtectionFlag]:
         """Return the flags of each MRN that has this value."""
         return self._rows.get(normalise_mrn(mrn)) or []
+
+
+def _protects(reason: str) -> bool:
+    return reason not in _NO_PROTECTIONS and not reason.startswith(MERGE_MARK)
+
+
+def _inherited(reason: str, origin: str) -> str:
+    return reason.partition(_FROM)[0] + _FROM + origin
+
+
+def _merged_mrns(stored: Sequence[ProtectionFlag]) -> Iterator[MergedMrn]:
+    for mark in stored:
+        if mark.is_set and mark.reason.startswith(MERGE_MARK):
+            origin = mark.reason.removeprefix(MERGE_MARK)
+            ends_ms = (each.time_ms for each in stored if each.reason == _INHERITED_OBJECTION + origin)
+            yield MergedMrn(f"{Mrn.parse(mark.mrn).system}|{origin}", origin, mark.time_ms, max(ends_ms, default=-1))
 
 
 def _has_system(mrn: str) -> bool:
@@ -261,13 +339,16 @@ def _adopt_flags(merger: Merger) -> None:
         for flag in flags:
             if flag.is_set:
                 own.set_flags([merger.renamed(flag.mrn)], {flag.reason: True})
+            # Whether a flag is inherited depends on the times of the original, the merge and the end.
+            if flag.is_set or _FROM in flag.reason:
+                own.merge([flag._replace(mrn=merger.renamed(flag.mrn))])
 
 
 PROTECTIONS = Table(
     "protected",
     Key[str]("normalised MRN"),
     list[ProtectionFlag],
-    content="whether a patient is [protected or forgotten](ehr.md#protected-and-forgotten-patients)",
+    content="whether a patient is [protected or forgotten](ehr.md#protected-and-forgotten-patients), and merged MRNs",
     on_damage="fail",
     at_merger=Import(_adopt_flags, Stage.RESTRICTIONS),
     at_forget=Keep("it keeps the EHR from bringing the name back"),

@@ -5,7 +5,7 @@ erasure nor a restriction. They cannot read it. Its ``subject`` says what it rec
 
 * ``names``, ``log``: an erasure by ``patient forget``.
 * ``objection``, ``withdrawal``: a patient's opt-out of an unclaimed chart, and its end.
-* ``protection``, ``release``: a protection by the EHR, and its end.
+* ``protection``, ``release``: a protection by the EHR or the mark of a merge, and its end.
 * ``namesake``: the chart ``did`` is under another chart's exclusions.
 * ``move``: the chart ``did`` has got an MRN. If ``origin`` is that chart too, it is a registration.
 """
@@ -22,6 +22,7 @@ from nacl.secret import Aead
 
 from caretrace.keys.did import encode_did
 from node.formats.fhir.mrn import normalise_mrn
+from node.hospital.people.protections import MERGE_MARK
 from node.hospital.vault.data_keys import DataKeyStore
 
 # The content is padded to a multiple of this, so that its length tells the other members little.
@@ -54,7 +55,9 @@ class Tombstone(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
 
     @property
     def is_routine(self) -> bool:
-        """Whether this is a match or a registration, of which a hospital has many each day."""
+        """Whether this is a match, a merge or a registration, of which a hospital has many each day."""
+        if self.subject == "protection":
+            return self.by.startswith(MERGE_MARK)
         return self.subject == "namesake" or (self.subject == "move" and self.origin == encode_did(self.did))
 
     @property

@@ -24,7 +24,7 @@ derives the same seed, finds that DID on the ledger, and links her MRN to it aga
 import hmac
 import logging
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from hashlib import sha256
 from itertools import product
@@ -124,8 +124,8 @@ class RegisteredChart(NamedTuple):
 class RegistrationOptOut(msgspec.Struct, frozen=True):
     """The patient with the MRN ``number`` opts out of an unclaimed chart.
 
-    ``cause`` says who recorded that, and when. If a merge has copied the objection, ``origin`` is the normalised MRN of
-    the patient who has objected.
+    ``cause`` says who recorded that, and when. If the MRN has the objection from a merge, ``origin`` is the normalised
+    MRN of the duplicate.
     """
 
     number: str
@@ -160,11 +160,29 @@ class ChartOptOutStore:
         self._protections = PatientProtections(data_keys)
 
     def find(self, mrns: Sequence[str]) -> RegistrationOptOut | None:
-        """Return an objection of the patient with these MRNs."""
-        found = (
-            each for mrn in mrns for each in self.with_value_of(mrn) if Mrn.parse(mrn).may_be(Mrn.parse(each.number))
-        )
-        return next(found, None)
+        """Return an objection of the patient with these MRNs, under any MRN of her group."""
+        return self.find_under(self._protections.group_mrns(mrns))
+
+    def find_under(self, mrns: Sequence[str]) -> RegistrationOptOut | None:
+        """Like ``find``, but without the rest of the group. It only tells where an objection is."""
+        return next((each for mrn in mrns for each in self._under(mrn)), None)
+
+    def _under(self, mrn: str, passed: frozenset[str] = frozenset()) -> Iterator[RegistrationOptOut]:
+        """Yield an MRN's objections, and then those that it inherits. ``passed`` ends a circle of merges."""
+        yield from (each for each in self.with_value_of(mrn) if Mrn.parse(mrn).may_be(Mrn.parse(each.number)))
+        passed |= {normalise_mrn(mrn)}
+        for merged in self._protections.merged_into(mrn):
+            for each in self._under(merged.mrn, passed) if merged.origin not in passed else ():
+                time_ms = max(each.cause.time_ms, merged.merged_ms)
+                if time_ms > merged.withdrawn_ms:
+                    yield RegistrationOptOut(mrn, msgspec.structs.replace(each.cause, time_ms=time_ms), merged.origin)
+
+    def end_inherited(self, mrns: Sequence[str]) -> None:
+        """End the objections that some MRNs inherit. They stay where they were made, because the merge may be wrong."""
+        for mrn in mrns:
+            for each in [*self._under(mrn)]:
+                if each.origin:
+                    self._protections.end_inherited_objection(mrn, each.origin, each.cause.time_ms)
 
     def for_chart(self, state: StateReader, did: bytes, mrns: Sequence[str]) -> RegistrationOptOut | None:
         """Return the objection to a chart with these MRNs. It began without a key, or replaces one that did."""

@@ -31,7 +31,6 @@ from node.formats.fhir.patient_matching import IdentityTraits, NameTokens, demog
 from node.hospital.ehr.fhir.chart_locks import NOBODY, ChartLocks
 from node.hospital.ehr.fhir.ingest import NO_FILE, ChartSyncTarget, EhrIngester
 from node.hospital.ehr.fhir.patients import EhrPerson, PatientIdentityError, is_replaced, merge_survivor_of
-from node.hospital.ehr.identity.merged_restrictions import MrnRestrictionCopier
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.ehr.progress import WHOLE_CHART, SyncProblem, SyncStateStore
 from node.hospital.member.threads import in_thread
@@ -61,7 +60,6 @@ class PatientMergeReconciler:
         ingester: EhrIngester,
         chart_locks: ChartLocks,
         progress: SyncStateStore,
-        restrictions: MrnRestrictionCopier,
     ) -> None:
         self._index = index
         store = index.store
@@ -70,7 +68,6 @@ class PatientMergeReconciler:
         self._ingester = ingester
         self._chart_locks = chart_locks
         self._progress = progress
-        self.restrictions = restrictions
 
     async def identify(self, patient: bytes, found: EhrPerson) -> tuple[EhrPerson, list[SyncProblem]]:
         """Return the ``found`` EHR patients who are the chart's person, and the open problems.
@@ -276,7 +273,7 @@ class PatientMergeReconciler:
         delivered = await self._ingester.delivered_by(target.patient, leaving)
         for record in delivered:
             await self._ingester.withdraw(target.patient, record, NO_FILE)
-        await self.restrictions.undo_merge(mrns, {*copies.numbers} - {*mrns})
+        await self._index.restrictions.undo_merge(mrns, {*copies.numbers} - {*mrns})
         await in_thread(self._index.store.unlink, leaving)
         with _as_ingest_errors():
             await self._index.undo_merge(target.patient, mrns, delivered)

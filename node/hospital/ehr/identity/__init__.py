@@ -13,5 +13,5 @@
 | ``activation`` | lets a patient add a matched chart to her account by letter; ``activation_upkeep`` ends that |
 | ``partner_mrns`` | finds a chart by its patient's MRN at a partner |
 | ``mrn_moves`` | moves MRNs with their records to another chart |
-| ``merged_restrictions`` | copies objections and protections in a merge, and removes them in an unmerge |
+| ``merged_restrictions`` | takes objections and protections along to a new MRN, and ends what a merge has shared |
 """

@@ -1,4 +1,4 @@
-"""Gives the survivor of a merge the objection and the protections of the duplicate, until the merge is undone."""
+"""Changes objections and protections when an MRN is replaced, when a merge is undone, and under a merged MRN."""
 
 from collections.abc import Collection, Mapping, Sequence
 from itertools import product
@@ -9,8 +9,8 @@ from node.hospital.people.patient_erasure import PatientErasureService
 from node.hospital.people.unclaimed import PatientRegistrar
 
 
-class MrnRestrictionCopier:
-    """Copies restrictions between MRNs, because such patients often have no chart. Each step is idempotent."""
+class MrnRestrictions:
+    """Works on MRNs, because such patients often have no chart. Each step is idempotent."""
 
     def __init__(self, registrar: PatientRegistrar, erasure: PatientErasureService) -> None:
         """``erasure`` has the other members keep each change."""
@@ -18,22 +18,20 @@ class MrnRestrictionCopier:
         self._protections = registrar.protections
         self._erasure = erasure
 
-    async def copy_restrictions(self, old: str, new: str, *, is_merge: bool) -> None:
-        """Copy the restrictions of MRN ``old`` to ``new``. Without ``is_merge``, one patient has only changed MRN."""
-        origin = normalise_mrn(old) if is_merge else ""
-        if objection := await in_thread(self._objections.find, [old]):
-            origin_of_objection = origin or objection.origin
-            await self._erasure.record_objection(
-                [new], objection.cause.by, is_withdrawn=False, origin=origin_of_objection
-            )
-        await self._protections.copy_flags(old, new, origin)
+    async def carry(self, old: str, new: str) -> None:
+        """Give a patient's new or corrected MRN her restrictions. They also stay on the old one."""
+        if objection := await in_thread(self._objections.find_under, [old]):
+            await self._erasure.record_objection([new], objection.cause.by, is_withdrawn=False, origin=objection.origin)
+        await self._protections.copy_flags(old, new)
 
     async def undo_merge(self, one: Collection[str], other: Collection[str]) -> None:
-        """Remove the objections and protections that a merge copied between two sets of MRNs."""
+        """End what two sets of MRNs have from each other."""
         for old, new in (*product(one, other), *product(other, one)):
-            if await in_thread(self._objections.find, [new]):
-                await self._erasure.record_objection([new], "", is_withdrawn=True, origin=normalise_mrn(old))
-            await self._protections.remove_copied_flags(new, normalise_mrn(old))
+            await self._protections.end_merge(old, new)
+            # A new MRN has a stored copy, and so has the survivor of a merge by a release up to 0.13.2.
+            origin = normalise_mrn(old)
+            if any(each.origin == origin for each in await in_thread(self._objections.with_value_of, new)):
+                await self._erasure.record_objection([new], "", is_withdrawn=True, origin=origin)
 
     async def end_objection(self, mrns: Sequence[str], by: str) -> None:
         """Withdraw the objection under a merged chart's MRNs. Undoing the merge does not bring it back."""

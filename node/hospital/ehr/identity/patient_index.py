@@ -30,7 +30,7 @@ from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.treatment import Reason
 from node.formats.fhir.patient_matching import Demographics, IdentityTraits, traits_of
 from node.hospital.ehr.identity.discovery import PatientDiscoveryWorker, is_hospital_of_chart
-from node.hospital.ehr.identity.merged_restrictions import MrnRestrictionCopier
+from node.hospital.ehr.identity.merged_restrictions import MrnRestrictions
 from node.hospital.ehr.stays.history import VisitHistoryStore
 from node.hospital.ehr.stays.rules import Situation, derive_treatment
 from node.hospital.ehr.stays.visits import Visit
@@ -91,7 +91,7 @@ class MasterPatientIndex:
         context: MemberContext,
         store: MpiStore,
         relations: ChartRelationStore,
-        restrictions: MrnRestrictionCopier,
+        restrictions: MrnRestrictions,
         treatments: TreatmentWorker,
         discovery: PatientDiscoveryWorker,
         visits: VisitHistoryStore,
@@ -102,7 +102,7 @@ class MasterPatientIndex:
         self.store = store
         self.relations = relations
         self.treatments = treatments
-        self._restrictions = restrictions
+        self.restrictions = restrictions
         self.discovery = discovery
         self._visits = visits
 
@@ -126,8 +126,10 @@ class MasterPatientIndex:
                     await self.rematch_chart(chart)
                     if was_held:
                         await self.resync(chart)
-                case mpi.CopyRestrictions(old, new, is_merge):
-                    await self._restrictions.copy_restrictions(old, new, is_merge=is_merge)
+                case mpi.CarryRestrictions(old, new):
+                    await self.restrictions.carry(old, new)
+                case mpi.MergeMrns(duplicate, survivor):
+                    await self._registrar.protections.mark_merge(duplicate, survivor)
                 case mpi.AttachMrn():
                     await self._attach_mrn(effect)
                 case mpi.LinkCharts():
@@ -273,6 +275,8 @@ class MasterPatientIndex:
                 link = replace(link, merge_height=before.merge_height)
             elif not by:
                 link = replace(link, merge_height=self._context.ledger.head.height)
+        if is_local and grade == "distinct":
+            await self._end_shared_restrictions(chart, other)
         await self._store_link(chart, link)
         if is_local and grade != "ended":
             for source, target in ((chart, other), (other, chart)):
@@ -285,6 +289,10 @@ class MasterPatientIndex:
                     await self._store_link(merged, link)
                 elif grade == "match" and merged != other and may_inherit_match(before):
                     await self._store_link(merged, replace(link, by=BY_MERGE))
+
+    async def _end_shared_restrictions(self, chart: bytes, other: bytes) -> None:
+        one, two = [await in_thread(self.store.mrns_of, each) for each in (chart, other)]
+        await self.restrictions.undo_merge(one, two)
 
     async def request_record_moves(self, chart: bytes) -> None:
         """Ask the desk to move the records of unclaimed duplicates into the chart that a patient's account covers."""
@@ -392,6 +400,8 @@ class MasterPatientIndex:
             await self.treatments.review(chart)
         is_merge = relations.grade_of(target) == "match"
         if not is_empty:
+            if relations.grade_of(target) not in ("match", "possible"):
+                await self._end_shared_restrictions(source, target)
             return
         # The link between both comes last: while it is a match, the desk can repeat an interrupted merge.
         for link in sorted(relations.graded, key=lambda each: each.chart == target):
@@ -518,7 +528,7 @@ class MasterPatientIndex:
     async def _separate_mrns(self, effect: mpi.UnmergeMrns) -> None:
         """Unlink two people. A chart with the MRNs of both keeps the one who fits it, or else the older MRN."""
         one, other, misfits = effect
-        await self._restrictions.undo_merge([one], [other])
+        await self.restrictions.undo_merge([one], [other])
         to_check = await self._withhold_since_merge(one, other)
         for chart in filter(None, dict.fromkeys([await self.chart_of(one), await self.chart_of(other)])):
             own = await in_thread(self.store.mrns_of, chart)

@@ -136,8 +136,21 @@ class SituationReader:
         own = (chart, *self.person_of(chart).merged)
         return any(map(self.refusal_code, own)) or any(map(self._holds.is_frozen, own[1:]))
 
+    def own_refusal_code(self, chart: bytes) -> str:
+        """Like ``refusal_code``, but only by a chart's own MRNs. So the desk learns where a restriction is."""
+        registrar = self.index.registrar
+        identifiers = self.index.mrn_index.mrns_of(chart)
+        if registrar.protections.policy_under(identifiers) != "open":
+            return PROTECTED
+        has_objection = registrar.objections.find_under(identifiers)
+        return (
+            OBJECTED
+            if has_objection and registrar.objections.for_chart(self._context.state, chart, identifiers)
+            else ""
+        )
+
     def refusal_code(self, chart: bytes) -> str:
-        """Return whether this chart itself is ``PROTECTED`` or ``OBJECTED`` to; empty if neither."""
+        """Return whether a chart's patient is ``PROTECTED`` or has ``OBJECTED``; empty if neither."""
         registrar = self.index.registrar
         identifiers = self.index.mrn_index.mrns_of(chart)
         if registrar.protections.policy_for(identifiers) != "open":

@@ -28,7 +28,9 @@ from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Worker, run_jobs_concurrently
+from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.people.mrn_index import ChangeAttribution
+from node.hospital.people.person import merged_group
 from node.hospital.records.release.chart_hold_store import (
     ChartHold,
     ChartHoldStore,
@@ -49,7 +51,7 @@ from node.ledger.contracts.entries import (
     latest_successor_or_self,
 )
 from node.ledger.contracts.record_state import load_versions
-from node.ledger.contracts.signers import active_members_or_successors
+from node.ledger.contracts.signers import active_members_or_successors, is_unclaimed_patient
 
 log = logging.getLogger("caretrace.custody")
 
@@ -98,6 +100,7 @@ class ChartHolds(Worker[str]):
         super().__init__(context)
         self._notify_of_reads = notify_of_reads
         self._data_keys = data_keys
+        self._relations = ChartRelationStore(data_keys)
         # A ledger that is behind knows neither the chart nor the record.
         self._holds = ChartHoldStore(data_keys, HOLDS, lambda subject: RECORDS.get(context.state, subject) is None)
         self._damaged_count = 0
@@ -110,25 +113,34 @@ class ChartHolds(Worker[str]):
     # The next methods block on the disk.
 
     def freezes(self, patient: bytes) -> list[StoredHold]:
-        """Return the freezes of a chart that are in force, of any member."""
+        """Return the freezes that were made on a chart and are in force, of any member."""
         return [each for each in self._holds.load(patient) if each.signed.closure.count]
+
+    def group_freezes(self, patient: bytes) -> list[StoredHold]:
+        """Return the freezes that apply to a chart. An unclaimed one is frozen with those that are merged with it."""
+        is_unclaimed = is_unclaimed_patient(self._context.state, patient)
+        charts = merged_group(self._relations, patient) if is_unclaimed else [patient]
+        return [each for chart in charts for each in self.freezes(chart)]
 
     def is_frozen(self, patient: bytes, custodian: str = "") -> bool:
         """Tell whether a freeze blocks this member's records in a chart, or its copies of a ``custodian``'s.
 
         Attack: a member that has added one record to a chart blocks those of all other hospitals.
         """
+        return self._blocks(self.group_freezes(patient), custodian)
+
+    def _blocks(self, freezes: Iterable[StoredHold], custodian: str = "") -> bool:
         state = self._context.state
         holders = {custodian or self._context.member, self._context.member}
         return any(
-            any(are_same_member(member, each, state) for each in holders)
-            or freeze_covers_all_custodians(state, member, patient)
-            for member in (each.signed.closure.member for each in self.freezes(patient))
+            any(are_same_member(hold.member, each, state) for each in holders)
+            or freeze_covers_all_custodians(state, hold.member, hold.subject)
+            for hold in (each.signed.closure for each in freezes)
         )
 
     def permits_emergencies(self, patient: bytes) -> bool:
         """Tell whether all freezes of a chart let break-glass access through."""
-        return all(each.signed.closure.count == _EXCEPT_EMERGENCIES for each in self.freezes(patient))
+        return all(each.signed.closure.count == _EXCEPT_EMERGENCIES for each in self.group_freezes(patient))
 
     def frozen_charts(self) -> list[StoredHold]:
         """Return the freezes of all charts that are in force, the newest first."""
@@ -165,7 +177,7 @@ class ChartHolds(Worker[str]):
 
     async def freeze_except_emergencies(self, patient: bytes, cause: ChangeAttribution) -> None:
         """Freeze a chart about which no person has decided yet. A freeze that is in force stays as it is."""
-        if not await in_thread(self.is_frozen, patient, reads_only=True):
+        if not self._blocks(await in_thread(self.freezes, patient, reads_only=True)):
             await self._close(patient, _EXCEPT_EMERGENCIES, cause)
             self.on_freeze(patient)
 

@@ -89,7 +89,7 @@ async def test_a_transferred_patient_keeps_the_match_under_a_new_mrn(north, sout
 
 @pytest.mark.parametrize(("has_own_freeze", "is_undone"), [(False, True), (True, False)])
 @in_region
-async def test_a_merged_chart_is_unfrozen_with_its_survivor_unless_it_has_its_own_reason(
+async def test_a_merged_chart_is_unfrozen_with_its_survivor_unless_one_has_its_own_reason(
     north, has_own_freeze, is_undone
 ):
     async def change(mrn, frozen):
@@ -105,7 +105,7 @@ async def test_a_merged_chart_is_unfrozen_with_its_survivor_unless_it_has_its_ow
     assert await change("101", True) == [True, True]
     if is_undone:
         await north.send("A37", north.pid("101"), north.pid("102"))
-    assert await change("101", False) == [False, has_own_freeze]
+    assert await change("101", False) == [has_own_freeze, has_own_freeze]
 
 
 @pytest.mark.parametrize(("event", "moved"), [("A45", "MRG|101||||V1"), ("A44", "MRG|101||K1")])

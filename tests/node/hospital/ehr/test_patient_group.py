@@ -70,8 +70,31 @@ class Ward:
     async def hide_topic(self):
         await self.south.keep_private(self.account)
 
+    async def opt_out(self, mrn=KNOWN, **more):
+        return await self.north.desk("/v1/patient-files/objections", number=self.mrn(mrn), by="Carla", **more)
 
-RESTRICTIONS = [Ward.block_physician, Ward.hide_topic]
+    async def protect(self, mrn=KNOWN, stated="Y"):
+        assert await self.north.send("A08", self.north.pid(mrn), f"PD1{'|' * 12}{stated}") == "AA"
+
+    async def freeze(self):
+        chart = encode_did(self.north.chart(KNOWN))
+        await self.north.desk("/v1/patient-files/freezes", patient=chart, reason="in doubt", frozen=True, by="desk")
+
+    def mrn(self, value):
+        return f"{self.north.system}|{value}"
+
+    def is_closed(self, mrn):
+        """Whether an MRN would get no chart."""
+        registrar = self.north.node.registrar
+        mrns = [self.mrn(mrn)]
+        return registrar.protections.policy_for(mrns) != "open" or registrar.objections.find(mrns) is not None
+
+    async def end(self, restrict, mrn):
+        await restrict(self, mrn, **({"withdraw": True} if restrict is Ward.opt_out else {"stated": "N"}))
+
+
+OF_AN_MRN = [Ward.opt_out, Ward.protect]
+RESTRICTIONS = [Ward.block_physician, Ward.hide_topic, Ward.freeze, *OF_AN_MRN]
 
 
 @pytest.mark.parametrize("restrict", RESTRICTIONS)
@@ -113,3 +136,98 @@ async def test_the_operator_separates_a_stranger_from_all_merged_charts_at_once(
     await north.desk("/v1/patient-files/separations", patient=patient, other=stranger, reason="checked", by="desk")
 
     assert [await ward.refusals(KNOWN), await ward.refusals(UNKNOWN)] == [OPEN, OPEN]
+
+
+async def merge_without_charts(north, south, before=None):
+    """North merges MRN 2 into MRN 1. It has admitted neither."""
+    ward = Ward(north, south)
+    for mrn in "123":
+        north.put_patient(mrn, "Ada Berg")
+    if before:
+        await before(ward, "2")
+    await north.merge("2", "1")
+    assert (north.chart("1"), north.chart("2")) == (None, None)
+    return ward
+
+
+@pytest.mark.parametrize("restrict", OF_AN_MRN)
+@in_region
+async def test_a_survivor_without_a_chart_follows_the_later_restrictions_of_the_retired_mrn(north, south, restrict):
+    ward = await merge_without_charts(north, south)
+    await north.merge("1", "3")
+
+    await restrict(ward, "2")
+    assert [*map(ward.is_closed, "123")] == [True, True, True]
+
+    await ward.end(restrict, "2")
+    assert [*map(ward.is_closed, "123")] == [False, False, False]
+
+
+@pytest.mark.parametrize("restrict", OF_AN_MRN)
+@in_region
+async def test_an_end_under_the_survivor_opens_it_and_leaves_the_retired_mrn_closed(north, south, restrict):
+    ward = await merge_without_charts(north, south, before=restrict)
+
+    await ward.end(restrict, "1")
+    assert [*map(ward.is_closed, "12")] == [False, True]
+
+    await north.unmerge("1", "2")
+    assert [*map(ward.is_closed, "12")] == [False, True]
+
+    await north.merge("2", "1")
+    assert [*map(ward.is_closed, "12")] == [True, True]
+
+
+@pytest.mark.parametrize("restrict", OF_AN_MRN)
+@in_region
+async def test_merges_in_both_directions_keep_a_restriction_until_it_ends(north, south, restrict):
+    ward = await merge_without_charts(north, south, before=restrict)
+    await north.merge("1", "2")
+    assert [*map(ward.is_closed, "12")] == [True, True]
+
+    await ward.end(restrict, "2")
+
+    assert [*map(ward.is_closed, "12")] == [False, False]
+
+
+@in_region
+async def test_the_copies_that_an_earlier_release_has_stored_hold_until_the_merge_is_undone(north, south):
+    ward = Ward(north, south)
+    for mrn in "12":
+        north.put_patient(mrn, "Ada Berg")
+    await north.node.patient_erasure.record_objection([ward.mrn("1")], "desk", is_withdrawn=False, origin="2")
+    await north.node.protections.learn([ward.mrn("1")], {"PD1-12 from 2": True})
+    assert ward.is_closed("1")
+
+    await north.unmerge("1", "2")
+
+    assert not ward.is_closed("1")
+
+
+@pytest.mark.parametrize("restrict", OF_AN_MRN)
+@in_region
+async def test_a_doubtful_merge_shares_a_restriction_until_the_desk_says_that_they_are_two(north, south, restrict):
+    ward = Ward(north, south)
+    await north.admit("1", "Ada Berg", national="X123")
+    await north.admit("2", "Ada Berg", national="Y456")
+    await north.merge("2", "1")
+    await restrict(ward, "2")
+    assert ward.is_closed("1")
+
+    await north.decide("merge", "different")
+
+    assert [*map(ward.is_closed, "12")] == [False, True]
+
+
+@pytest.mark.parametrize("restrict", OF_AN_MRN)
+@in_region
+async def test_a_corrected_mrn_takes_its_restriction_along(north, south, restrict):
+    ward = Ward(north, south)
+    typed = {"given": "Lotte", "family": "Slip", "birth_date": "1960-01-02"}
+    north.put_patient("7060", "Lotte Slip")
+    await north.desk("/v1/patient-names", number=ward.mrn("7060"), **typed)
+    await restrict(ward, "7060")
+
+    await north.desk("/v1/patient-names", number=ward.mrn("7061"), replaces=ward.mrn("7060"), **typed)
+
+    assert [ward.is_closed("7060"), ward.is_closed("7061")] == [True, True]
