@@ -12,7 +12,6 @@ from collections.abc import Sequence
 from typing import Literal
 
 from caretrace.answers.staff_links import LoginAccount
-from caretrace.client.errors import CareTraceError
 from caretrace.client.lookup import call_operation
 from caretrace.client.session import Session
 from caretrace.operations.operation import NoQuestion
@@ -94,12 +93,7 @@ def describe_coming_loss(session: Session, settings: GatewaySettings) -> str:
     Raises:
         CareTraceError: the node does not answer.
     """
-    try:
-        known = KnownAccounts(session)
-    except CareTraceError as error:
-        if error.code == "http.no_such_path":  # The node still runs an earlier release.
-            return ""
-        raise
+    known = KnownAccounts(session)
     scheme = AccountScheme.of(settings)
     outlooks = [outlook for _, outlook in known.outlooks(scheme)]
     loss = "" if "unchanged" in outlooks else known.format_loss(outlooks)

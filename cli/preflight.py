@@ -123,7 +123,7 @@ def find_environment_risks(home: Home) -> Iterator[Risk]:
 def find_quorum_risks(status: Status, member: str) -> Iterator[Risk]:
     """Yield a risk if a member's vote is the last one of the quorum."""
     connected = {status.name, *(each.name for each in status.peers if each.connected)}
-    voters = set(status.voters) or connected.intersection(status.validators)  # Older nodes do not name the voters.
+    voters = set(status.voters)
     if not status.peers or member not in voters or status.quorum.have != status.quorum.need:
         return
     absent = [

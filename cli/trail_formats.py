@@ -119,7 +119,7 @@ FIELDS = (
 )
 """The first columns of every CSV of a trail; other fields follow."""
 NAMED = ("actor_name", "actor_role", "hospital", "ask")
-"""The fields for the person who acted, their hospital and its contact; older nodes omit them."""
+"""The fields for the person who acted, their hospital and its contact."""
 _OTHER_MEMBER = {
     "take-back": "taken back from",
     "release-labels": "key given to",

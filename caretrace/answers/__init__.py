@@ -1,7 +1,7 @@
 """The JSON responses ("answers") of a node's HTTP API, as structs: one module for each subject.
 
 The node returns them, ``/openapi.json`` describes them, and the client decodes them. Decoding skips the fields of newer
-nodes, and fields that older nodes lack have defaults. Enumerations such as a ``status`` are ``str``, because newer
+nodes, and a new field needs a default. Enumerations such as a ``status`` are ``str``, because newer
 nodes may know more values. ``fields.py`` has the types that all modules share.
 
 A field can be without a value in three ways:

@@ -3,10 +3,6 @@
 from msgspec import UNSET, Struct
 
 from caretrace.answers.fields import Did, Id, Omittable, Time
-from caretrace.answers.gaps import RecordGap
-
-SourceGap = RecordGap
-"""Its name in release 0.6.0."""
 
 
 class FeedCounts(Struct, kw_only=True):

@@ -135,8 +135,8 @@ def _describe_patient(patient: PatientMatch) -> str:
 
 
 def is_not_offered(error: CareTraceError) -> bool:
-    """Tell whether a list is closed to the caller, or the node's release does not have it."""
-    return error.exit_code in (Exit.REFUSED, Exit.NOT_FOUND)
+    """Tell whether a list is closed to the caller, or is that of an unknown member."""
+    return error.exit_code == Exit.REFUSED or error.code == "member.unknown"
 
 
 def find_dids(session: Session, name_or_did: str) -> list[str]:
@@ -295,7 +295,7 @@ def current_members(session: Session) -> list[Member]:
 def fetch_all_pages(session: Session, path: str, name: str, cursor: str = "before", **query: object) -> Json:
     """Fetch every page of a list, and return the response of the first page with all entries under ``name``.
 
-    ``cursor`` is the query argument for the ``next`` value of the previous page. Nodes of 0.1.0 send a single page.
+    ``cursor`` is the query argument for the ``next`` value of the previous page.
 
     Raises:
         CareTraceError: the node is not reachable, refused the request, or sent an invalid response.

@@ -130,8 +130,7 @@ class BatchRecordReader:
         try:
             checked = self._session.node.post(CHECK_READ.path(), request, ReadsCheck)
         except CareTraceError as error:
-            # A node of an older release does not know this request. The ledger then decides about all records.
-            return {} if error.code == "request.invalid" else dict.fromkeys(records, _failed(error))
+            return dict.fromkeys(records, _failed(error))
         return {each.record: CareTraceError(each.code, each.message, hint=each.hint) for each in checked.refused}
 
     def _read_one(self, record: str) -> Result:

@@ -60,10 +60,10 @@ def not_permitted_gap(member: str) -> RecordGap:
 
 
 def fetch_matches(session: Session, chart: str) -> LinkedFiles:
-    """Return a chart's matches. Patients and delegates get none, and nodes up to release 0.7.0 lack the route."""
+    """Return a chart's matches. Patients and delegates get none."""
     try:
         return call_operation(session, MATCHED_CHARTS, OfPatient(chart))[0]
     except CareTraceError as error:
-        if error.exit_code == Exit.UNREACHABLE:
+        if error.exit_code != Exit.REFUSED:
             raise
         return LinkedFiles(linked=[], unanswered=[])

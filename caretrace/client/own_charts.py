@@ -134,7 +134,7 @@ def fetch_own_charts(session: Session, patient: str) -> OwnCharts:
     try:
         return call_operation(session, OWN_CHARTS, OfPatient(patient))[0]
     except CareTraceError as error:
-        # Release 0.8.0 lacks the route, and another key may be asking. Lists of records still have the gap ``linked``.
-        if error.code not in ("http.no_such_path", "http.not_yours"):
+        # Another key may be asking. Lists of records still have the gap ``linked``.
+        if error.code != "http.not_yours":
             raise
         return OwnCharts(charts=[])

@@ -93,13 +93,7 @@ def await_revocations(session: Session, transactions: Sequence[str]) -> list[Rec
 def _confirm(session: Session) -> None:
     # What the node has said before no longer matters: the lists are fetched again.
     session.freshness.known_until = None
-    try:
-        session.node.get(CONFIRMED.path(), ConfirmedHeight)
-    except CareTraceError as error:
-        # Up to release 0.12.1, a node with PBFT always refuses, without the header. Its readiness is all that it knows.
-        is_older = error.code == "read.unconfirmed" and session.freshness.known_until is None
-        if not (is_older and fetch_current_status(session).ready):
-            raise
+    session.node.get(CONFIRMED.path(), ConfirmedHeight)
 
 
 def _advice(session: Session) -> str:

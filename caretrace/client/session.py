@@ -54,7 +54,7 @@ T = TypeVar("T")
 
 
 class ProtocolVersion(msgspec.Struct):
-    """The protocol version of the network; nodes of 0.1.0 do not name it."""
+    """The protocol version of the network."""
 
     version: int = 0
 

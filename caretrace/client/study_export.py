@@ -76,7 +76,7 @@ RESUME_MS = 11 * 3600 * 1000
 _STEPS = {ExportAuditProgress: "lines", ParticipantRoster: "roll", LeaverList: "left", ExportChunk: "part"}
 # Why a hospital's withdrawals may be missing. The keys are causes in the manifest's ``withdrawals_incomplete``.
 _WHY_UNLISTED = {
-    "not_listed": "it has not listed them, and it or your node may have an older release",
+    "not_listed": "it has not listed them",
     "left": "it has left the network",
 }
 _EARLIER_FOLDERS = "If the study has earlier folders, update each with --only-withdrawals"
@@ -174,8 +174,8 @@ class _ExportClient:
             try:
                 left += (each for page in self.pages(hospital, LeaverList) for each in page.pseudonyms)
             except CareTraceError as error:
-                # That hospital has an older release, or the researcher's own. If it is offline, the roll fails too.
-                if error.code not in ("research.unreachable", "request.invalid"):
+                # If that hospital stays offline, the roll fails too.
+                if error.code != "research.unreachable":
                     raise
                 unlisted[hospital] = "not_listed"
         roll, _ = self.roll(hospitals)

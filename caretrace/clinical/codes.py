@@ -63,15 +63,15 @@ _ATC = CodeSystem("atc:", _like(r"[A-Z](\d\d([A-Z]([A-Z](\d\d)?)?)?)?"))
 _VERIFIED = _among("unconfirmed provisional differential confirmed refuted entered-in-error")
 _CLINICAL = _among("active recurrence relapse inactive remission resolved")
 _FLAGS = CodeSystem("", INTERPRETATION_CODES.__contains__)
-NEWER_SYSTEMS = {
+NOT_IN_CRITERIA = {
     "http://fhir.de/CodeSystem/bfarm/ops": CodeSystem("ops:", _like(r"[135689]-\d\d[\dA-Z](\.[\dA-Z]{1,2})?")),
     "http://www.cms.gov/Medicare/Coding/ICD10": CodeSystem("pcs:", _like(r"[\dB-DF-HX][\dA-HJ-NP-Z]{6}")),
     "http://www.ama-assn.org/go/cpt": CodeSystem("cpt:", _like(r"\d{4}[\dFTU]")),
     "http://hl7.org/fhir/sid/ndc": CodeSystem("ndc:", _like(r"\d{4,5}-\d{3,4}-\d\d?|\d{11}")),
 }
-"""The code systems that clients of 0.6.0 do not know. They reject an export that has one."""
+"""The code systems that an export has, and that a study's criteria cannot name."""
 SYSTEMS: dict[str, CodeSystem] = {
-    **NEWER_SYSTEMS,
+    **NOT_IN_CRITERIA,
     LOINC: CodeSystem("loinc:", _is_loinc),
     SNOMED: CodeSystem("sct:", _is_snomed),
     "http://hl7.org/fhir/sid/icd-10": _ICD,

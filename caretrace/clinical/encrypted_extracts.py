@@ -14,14 +14,14 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from decimal import Decimal
 from hashlib import sha256
-from typing import Annotated, Any, Self, TypeVar
+from typing import Annotated, Any, TypeVar
 
 import msgspec
 from nacl.exceptions import CryptoError
 from nacl.secret import Aead
 
 from caretrace.answers.gaps import RecordGap
-from caretrace.clinical.extracts import derive_from_secret, pseudonym_of, to_json, without_newer_code_systems
+from caretrace.clinical.extracts import derive_from_secret, pseudonym_of, to_json
 from caretrace.keys.encryption import open_research, seal_research
 from caretrace.protocol.codec import Bytes16, Bytes32, DecodeError, Form, MemberName, Uint, Value, encode
 from caretrace.protocol.signatures import SignatureError, sign, verify_signature
@@ -121,8 +121,7 @@ class LeaverList(Value, frozen=True, tag="left"):
 class PatientExtracts(msgspec.Struct):
     """What one custodian has about one patient.
 
-    Clients of 0.6.0 read only ``resources``. An extract in ``newer`` has codes that they do not know, and replaces the
-    one with its id.
+    Only custodians of 0.13.2 fill ``newer``. Each of its extracts replaces the one with its id.
     """
 
     age: str
@@ -130,15 +129,6 @@ class PatientExtracts(msgspec.Struct):
     resources: list[dict[str, Any]]
     left_out: dict[str, int]
     newer: list[dict[str, Any]] = []
-
-    @classmethod
-    def of(cls, age: str, sex: str, extracts: Sequence[dict[str, Any]], left_out: Mapping[str, int]) -> Self:
-        """Pack extracts so that older releases can read what they know, and are told of the rest."""
-        pairs = [(view, without_newer_code_systems(view)) for view in extracts]
-        resources = [old for _, old in pairs if old]
-        newer = [view for view, old in pairs if view != old]
-        unread = {_ONLY_NEWER: len(extracts) - len(resources)} if len(extracts) > len(resources) else {}
-        return cls(age, sex, resources, {**left_out, **unread}, newer)
 
     @property
     def views(self) -> list[dict[str, Any]]:
@@ -163,7 +153,7 @@ class EncryptedExtracts(Value, frozen=True):
 class ExportChunk(Value, frozen=True, tag="part"):
     """A custodian's patients after a pseudonym, in their order, and the names that many of them have for a code.
 
-    Clients of 0.6.0 reject another field, and ignore names that they do not need. So ``names`` also has the gaps.
+    ``names`` also has the gaps.
     """
 
     nonce: Bytes16

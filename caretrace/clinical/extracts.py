@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from caretrace.clinical.codes import NEWER_SYSTEMS, SYSTEMS
+from caretrace.clinical.codes import SYSTEMS
 
 Resource = dict[str, Any]
 
@@ -68,19 +68,3 @@ def is_disputed(resource: Resource) -> bool:
 def codes_of(extract: Resource) -> list[str]:
     """Return the codes that say what an extract is about."""
     return codes_at_paths(extract, *CODED_BY)
-
-
-def without_newer_code_systems(extract: Resource) -> Resource | None:
-    """Return an extract without the codes of ``NEWER_SYSTEMS``; None if it then says nothing."""
-
-    def older(value: Any) -> Any:
-        if isinstance(value, list):
-            return [kept for kept in map(older, value) if kept is not None] or None
-        if not isinstance(value, dict):
-            return value
-        if value.get("system") in NEWER_SYSTEMS:
-            return None
-        return {name: kept for name, each in value.items() if (kept := older(each)) is not None} or None
-
-    kept: Resource = older(extract)
-    return kept if codes_of(kept) or kept["resourceType"] == "Encounter" else None

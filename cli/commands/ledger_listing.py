@@ -36,13 +36,7 @@ def format_method(method: str) -> str:
 
 def list_pending_transactions(session: Session, limit: int) -> CommandResult:
     """List the oldest transactions that wait for a block."""
-    try:
-        found, fields = call_operation(session, PENDING, PendingQuestion(limit))
-    except CareTraceError as error:
-        if error.code == "http.no_such_path":
-            error.message = "this node's release cannot list its pending transactions"
-            error.hint = "caretrace status counts them"
-        raise
+    found, fields = call_operation(session, PENDING, PendingQuestion(limit))
     rows = [
         [each.transaction, format_method(each.method), each.member, "never" if each.records else each.expires]
         for each in found.transactions

@@ -52,8 +52,7 @@ def _check_log_sources(config: Config, session: Session) -> Iterator[DiagnosticF
     try:
         states = session.node.get(SOURCES, Sources).sources
     except CareTraceError as error:
-        if error.code != "http.no_such_path":  # The node still runs an earlier release.
-            yield DiagnosticFinding("access log", "bad", str(error), "see the node's log, and docs/operating/repair.md")
+        yield DiagnosticFinding("access log", "bad", str(error), "see the node's log, and docs/operating/repair.md")
         return
     yield from check_log_source_states(config, states, round(time.time() * 1000))
 

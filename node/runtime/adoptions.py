@@ -168,7 +168,6 @@ class PredecessorBackupImporter(Worker[str]):
         waiting = self._waiting()
         is_changed = False
         self._successor.erasures.adopting = set(waiting)
-        # Commands up to 0.9.0 recognise these warnings by the words "backup of".
         self.warnings = {member: self.warnings[member] for member in waiting if member in self.warnings}
         for member, (*older, newest) in waiting.items():
             try:

@@ -1,7 +1,7 @@
 """Checks of a node's files, disks and settings. All of them block.
 
-A running node makes them itself, and lists each finding with a code as a condition. For a node that is stopped, or runs
-an older release, ``doctor`` makes them.
+A running node makes them itself, and lists each finding with a code as a condition. For a node that is stopped, or does
+not answer, ``doctor`` makes them.
 """
 
 import shlex

@@ -32,7 +32,6 @@ class OptionalPorts:
         for setting, why in failures.items():
             is_feed = setting == "source.mllp"
             code = "feed_not_served" if is_feed else "port_not_served"
-            # Commands up to 0.9.0 search for the words before the colon.
             text = f"{setting} is not served, and the node keeps trying: {why}"
             remedy = f"make that address or file available, or correct {setting} and restart"
             yield report_condition(code, text, remedy=remedy)

@@ -1,7 +1,6 @@
 """Decides whether a node is ready: it is a member, votes if it should, has a quorum, the newest blocks and its disks.
 
-Load balancers route by readiness (``/readyz``), so only faults that keep this node from serving affect it. Commands up
-to 0.9.0 search these texts for phrases. The comment above the class lists them.
+Load balancers route by readiness (``/readyz``), so only faults that keep this node from serving affect it.
 
 A validator is *reached* if it is connected, and a *voter* if it has also not said that it does not vote. A node is
 *shut out* if it is not a member, or if the members refuse its key. There are four questions, which differ on purpose:
@@ -46,10 +45,7 @@ RECONNECT_S_MAX = 120
 """A validator that has been silent for less may still be connecting, so nobody is advised to replace it."""
 
 
-# Keep these phrases: "another machine uses this node's key", "refuse its key", "not the one that the ledger states",
-# "only follows", "not admitted", "removed from the network", "a recovery that ends it lies in its home". Texts from
-# other modules pass through here too: "is not mounted", "takes no writes", "still uses the old ones".
-# ``testnet/cluster.py`` searches for more: see ``_LASTING`` and ``_SOON_LASTING``.
+# ``cli/conditions.py`` and ``testnet/cluster.py`` search these texts for phrases.
 class NodeReadiness:
     """Derives a node's role, its quorum and its readiness from its components."""
 

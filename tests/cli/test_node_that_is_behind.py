@@ -13,7 +13,6 @@ from caretrace import Client, NotCommittedError, NotFoundError
 from caretrace.client.http import NodeClient
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import HoldRecord
-from node.servers.api import app as routes
 from tests.support.fixtures.study_exports_fixtures import HOSPITALS, Exporting
 from tests.support.operated_nodes import KNOWN_OUTAGE, Operated, operated
 from tests.support.program import PATIENCE_S
@@ -198,15 +197,6 @@ def test_without_a_quorum_the_known_revocation_waits_in_the_outbox_and_the_error
 
     assert [each["method"] for each in failed["outbox"]] == ["consent.revoke"]
     assert "There may be more" in failed["error"]["message"]
-
-
-@pytest.mark.parametrize(("why_not_ready", "exit_code"), [([], 0), (["2 validators are reachable"], 7)])
-def test_an_older_node_cannot_confirm_so_its_readiness_decides(network, monkeypatch, why_not_ready, exit_code):
-    monkeypatch.setattr(routes, "KNOWN_UNTIL", "a header that it does not send")
-    network.is_cut_off = True
-    network.why_not_ready += why_not_ready
-
-    ask(network, REVOKE, exit_code)
 
 
 def test_in_a_healthy_network_a_revocation_asks_the_validators_once_and_lists_twice(network, monkeypatch):

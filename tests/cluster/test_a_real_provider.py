@@ -159,7 +159,7 @@ def test_provider_gateway_and_the_end_of_its_certificate_raise_alarms(south: Hos
     south.configure()
     south.restart()
     until(lambda: raised() == down)
-    warnings = " ".join(south.network.status("south")["warnings"])
+    warnings = " ".join(each["text"] for each in south.network.status("south")["conditions"])
     with south.provider(), south.gateway(*atna, "--atna-key", for_a_day.with_suffix(".key")):
         until(lambda: raised() == {"CareTraceCertificateEndsNow"})
 

@@ -244,7 +244,7 @@ def show_patient_trail(
     wants_accesses = not _KINDS["reads"] <= without
     is_with_accesses = looks or (wants_accesses and form in ("table", "json"))
     if is_with_accesses:
-        report = _fetch_accesses(session, history, query, trail["entries"], proved, is_required=looks)
+        report = _fetch_accesses(history, query, trail["entries"], proved)
     # A terminal gets the accesses from hospitals' logs among the trail's rows. Others get them as a second list.
     is_one_table = is_brief() and not (looks or unfold)
     accesses = [*accesses_beside_trail(session, report, trail["entries"])] if report and is_one_table else []
@@ -258,7 +258,7 @@ def show_patient_trail(
     if form in ("table", "json") and session.status.protocol.version >= 3:
         shown = _with_successions(session, shown, did)
     if report is None:
-        if wants_accesses and not is_with_accesses:
+        if wants_accesses:
             return replace(shown, note=f"{shown.note}\n{_ONLY_THE_LEDGER}".strip())
         return shown
     if looks:
@@ -290,27 +290,14 @@ def _with_successions(session: Session, shown: CommandResult, did: str) -> Comma
 
 
 def _fetch_accesses(
-    session: Session,
-    history: AccessReportFetcher,
-    query: Query,
-    entries: list[Json],
-    proved: Trail | None,
-    *,
-    is_required: bool,
-) -> PatientAccessReport | None:
+    history: AccessReportFetcher, query: Query, entries: list[Json], proved: Trail | None
+) -> PatientAccessReport:
     """Fetch the access history that goes with a trail's entries, and check it if the trail is ``proved``."""
-    try:
-        if proved is None:
-            return history.fetch(query, entries)
-        actions = {line["action"] for line in entries}  # What --without has left.
-        kept = {did: [each for each in part.lines if each["action"] in actions] for did, part in proved.parts.items()}
-        found = history.fetch_beside(query, kept)
-    except CareTraceError as error:
-        # An earlier release lacks the route.
-        if is_required or error.code != "http.no_such_path":
-            raise
-        session.feedback.note(f"This node does not support the access history: {error}")
-        return None
+    if proved is None:
+        return history.fetch(query, entries)
+    actions = {line["action"] for line in entries}  # What --without has left.
+    kept = {did: [each for each in part.lines if each["action"] in actions] for did, part in proved.parts.items()}
+    found = history.fetch_beside(query, kept)
     history.check(found, query)
     return found
 

@@ -12,8 +12,8 @@ from caretrace.client.session import Session
 from caretrace.client.trail import TrailPage
 from caretrace.protocol.refusals import WITHHELD
 
-_CANNOT_ASK = ("http.no_such_path", "http.not_yours", "http.operator_only", WITHHELD)
-"""The node has an older release, or does not show this to the caller."""
+_CANNOT_ASK = ("http.not_yours", "http.operator_only", WITHHELD)
+"""The node does not show this to the caller."""
 
 
 @dataclass

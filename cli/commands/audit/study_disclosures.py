@@ -29,8 +29,8 @@ from node.hospital.access_log.entries import OFFICES_SOURCE, STUDY_RECORDS
 
 FETCHABLE = timedelta(days=1)
 """How long after an entry a study can fetch the patient's records."""
-_CANNOT_ASK = ("http.no_such_path", "http.operator_only", "history.incomplete")
-"""The node has an older release, answers only its operator, or has removed those blocks."""
+_CANNOT_ASK = ("http.operator_only", "history.incomplete")
+"""The node answers only its operator, or has removed those blocks."""
 
 
 class ExportWithoutEntry(AnnotatedTrailEntry, kw_only=True):

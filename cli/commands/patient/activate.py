@@ -2,9 +2,9 @@
 
 import click
 
-from caretrace.answers.worklist import ActivatedChart, ActivationResult
+from caretrace.answers.worklist import ActivatedChart
 from caretrace.client.consent_copies import copy_consents
-from caretrace.client.errors import CareTraceError, usage_error
+from caretrace.client.errors import usage_error
 from caretrace.client.lookup import call_operation
 from caretrace.client.own_charts import fetch_own_charts
 from caretrace.client.session import Session
@@ -53,7 +53,7 @@ def activate_chart(
         if extends and code is None:
             raise usage_error(f"you have not activated a chart at {member}", "give the hospital's --code too")
         session.feedback.note(_CLOSES_ALL_TOPICS)
-        result = _request_activation(session, account, ChartToActivate(member, code))
+        result, _ = call_operation(session, ACTIVATE_CHART.at(did=account), ChartToActivate(member, code))
         chart = _find_activated(session, account, result.member)
     if chart is None:
         sentence = f"{member} posts a letter to your address. When you have it, repeat this command with --code."
@@ -73,17 +73,6 @@ def activate_chart(
     }
     sentence = printable(f"Your account covers your chart at {chart.member}.")
     return CommandResult(fields, sentence, printable("\n".join(notes))).with_sentence(sentence)
-
-
-def _request_activation(session: Session, account: str, request: ChartToActivate) -> ActivationResult:
-    try:
-        return call_operation(session, ACTIVATE_CHART.at(did=account), request)[0]
-    except CareTraceError as error:
-        if error.code != "http.no_such_path":
-            raise
-        detail = "your hospital must upgrade to CareTrace 0.8.1 or later before you can activate a chart by letter"
-        hint = f"or claim the chart at the registration desk of {request.member}"
-        raise CareTraceError(error.code, detail, hint=hint) from None
 
 
 def _find_activated(session: Session, account: str, member: str) -> ActivatedChart | None:

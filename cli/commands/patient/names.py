@@ -233,7 +233,7 @@ def erase_demographics(session: Session, number: str, who: str | None, access_lo
     removed = [f"name, birth date and address under {numbers}"] if numbers else []
     removed += ["the e-mail address"] if done.mail else []
     what = ", and ".join(removed)
-    note = _tombstone_note(done, fields) + _other_hospitals_note(done)
+    note = _tombstone_note(done) + _other_hospitals_note(done)
     return CommandResult(fields, f"removed {what}", note).with_sentence(f"Removed {what}.")
 
 
@@ -246,12 +246,12 @@ def _other_hospitals_note(done: ForgottenName) -> str:
     )
 
 
-def _tombstone_note(done: ForgottenName | ForgottenIds, fields: Json) -> str:
+def _tombstone_note(done: ForgottenName | ForgottenIds) -> str:
     """Say whether the removal would survive a restore from backup."""
     note = "older backups still have them"
     if kept_by := done.kept_by:
         note += f", but a restoration removes them again. The tombstone is kept by {printable(', '.join(kept_by))}"
-    elif "kept_by" in fields:  # Older nodes have no tombstones.
+    else:
         note += ", and no other member has the tombstone yet: make a backup now, or a restoration may bring them back"
     return note + "; the node is still removing them from the search log" * (not done.searches_done)
 
@@ -275,7 +275,7 @@ def _forget_with_log(session: Session, request: NameToForget, *, is_confirmed: b
     text = f"removed any name, birth date and address, and {log.forgotten} of these from the access log: "
     fields |= {"forgotten_in_log": log.forgotten}
     fields |= {name: of_log[name] for name in ("kept_by", "searches_done") if name in of_log}
-    note = _tombstone_note(log, of_log) + _other_hospitals_note(done)
+    note = _tombstone_note(log) + _other_hospitals_note(done)
     return CommandResult(fields, text + ", ".join(log.ids), note).with_sentence(
         f"Removed any name, birth date and address. The access log has forgotten {format_count(log.forgotten, 'id')}.",
         *map(format_mrn, log.ids),
@@ -524,12 +524,7 @@ def move_mrns(session: Session, request: NumbersToMove) -> CommandResult:
 
 
 def _possible_matches(session: Session, patient: str) -> list[str]:
-    try:
-        found, _ = call_operation(session, OTHER_FILES, OfPatient(patient))
-    except CareTraceError as error:
-        if error.code != "http.no_such_path":  # A node of 0.6.0 knows no other charts.
-            raise
-        return []
+    found, _ = call_operation(session, OTHER_FILES, OfPatient(patient))
     return [each.patient for each in found.files if each.separated_by is None]
 
 

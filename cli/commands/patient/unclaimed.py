@@ -109,7 +109,7 @@ def record_registration_opt_out(session: Session, number: str, withdraw: bool) -
     if done.other_charts_at:
         note += f"\nthis does not cover the chart at {', '.join(done.other_charts_at)}"
     note += "\nit counts only here: the patient must tell each other hospital too"
-    if "kept_by" in fields and not done.kept_by:  # Older nodes send no copies.
+    if not done.kept_by:
         note += "\nno other member has a copy of this yet: make a backup now, or a restoration may undo it"
     return CommandResult(fields, text, note.strip()).with_summary(lambda: Summary(f"The objection is {text}."))
 

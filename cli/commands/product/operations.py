@@ -10,7 +10,6 @@ shipment.
   recall finds its patient.
 * The ledger's transactions hide packs and partners. So the sentence about a result is made from the request, and not
   from the receipt.
-* Newer options are sent only if they were given, because older nodes do not know them.
 
 Example: ``product dispense`` with a barcode and ``--patient pia`` marks the pack as dispensed on the ledger. Only this
 node learns that Pia has it.
@@ -236,7 +235,7 @@ def report_shipment_lost(session: Session, shipment: str) -> CommandResult:
 
 
 def _if_any(goods: dict[str, Any]) -> dict[str, Any]:
-    """Return goods for the node if there are any: older nodes do not know the fields."""
+    """Return the goods that the user has named; nothing if the act is about all of them."""
     return goods if any(goods.values()) else {}
 
 
@@ -276,7 +275,6 @@ def _hint_if_dispensed(options: Json) -> str:
 
 
 def _give_to_patient(session: Session, name: str, pack: PackIdentifier, patient: str, options: Json) -> CommandResult:
-    # Older nodes do not know all options.
     request = pack._asdict() | {"patient": patient} | {option: value for option, value in options.items() if value}
     if wrong := options["instead_of"]:
         request["instead_of"] = find_did(session, wrong)
@@ -681,8 +679,7 @@ def _implants_output(session: Session, found: answers.ImplantList, fields: Json)
 
 
 _NO_NOTES = (
-    "the other hospital did not say which serial numbers were scanned, or which devices it knows only by lot. "
-    "Releases up to 0.5.0 cannot. If it runs a newer one, try again"
+    "the other hospital did not say which serial numbers were scanned, or which devices it knows only by lot. Try again"
 )
 
 

@@ -115,12 +115,7 @@ def show_pack_history(session: Session, pack: PackIdentifier) -> CommandResult:
 def list_stock(session: Session) -> CommandResult:
     """List the packs that this member holds, by lot and the first to expire first, and its closed containers."""
     found, fields = call_operation(session, operations.STOCK, NoQuestion())
-    # Nodes of earlier releases only say whether the whole lot is recalled.
-    is_counted = all("recalled_packs" in each for each in fields["lots"])
-    lots = [
-        [each.gtin, each.lot, each.expiry, each.recalled_packs if is_counted else each.recalled, each.packs]
-        for each in found.lots
-    ]
+    lots = [[each.gtin, each.lot, each.expiry, each.recalled_packs, each.packs] for each in found.lots]
     boxes = [[each.sscc, each.packs, each.containers] for each in found.containers]
     columns = ["GTIN", "LOT", "EXPIRY", "RECALLED", "PACKS"]
     packs = format_table(columns, lots, "")
@@ -157,9 +152,6 @@ def _product_name(lot: answers.LotInStock) -> str:
 def list_shipments(session: Session, in_transit: bool) -> CommandResult:
     """List shipments to and from this member, the newest first."""
     found, fields = call_operation(session, operations.SHIPMENTS, operations.ShipmentsQuestion(in_transit))
-    if in_transit:  # A node of an older release lists all.
-        found.shipments = [each for each in found.shipments if each.until]
-        fields = {**fields, "shipments": [each for each in fields["shipments"] if each["until"]]}
     rows = [
         [
             *(each.shipment, format_action_or_status(each.status), each.from_, each.to, each.time),

@@ -132,30 +132,19 @@ def recall_lot_or_packs(
 
 
 def _dry_run(session: Session, recall: Recall, list_preview: Json) -> CommandResult:
-    def uncounted(why: str) -> CommandResult:
-        listed = dry_run_result({**list_preview, "packs": list_preview["packs"] or None})
-        return dataclasses.replace(listed, note=f"the lot and its packs were not checked: {why}\n{_PERMANENT}")
-
     try:
         preview = _fetch_preview(session, recall)
     except UnreachableError as error:
         # As with the other commands, a list of packs can be tried out without a node.
-        return uncounted(str(error))
-    if preview is None:
-        return uncounted("this node's release cannot count them")
+        listed = dry_run_result({**list_preview, "packs": list_preview["packs"] or None})
+        return dataclasses.replace(listed, note=f"the lot and its packs were not checked: {error}\n{_PERMANENT}")
     result = dry_run_result({**list_preview, "packs": preview.packs})
     note = "\n".join([*_describe_reach(recall, preview), _PERMANENT])
     return dataclasses.replace(result, fields=result.fields | to_builtins(preview), note=note)
 
 
-def _fetch_preview(session: Session, recall: Recall) -> RecallPreview | None:
-    """Return None if the node's release has no preview."""
-    try:
-        return call_operation(session, PREVIEW_RECALL, recall)[0]
-    except CareTraceError as error:
-        if error.code != "http.no_such_path":
-            raise
-        return None
+def _fetch_preview(session: Session, recall: Recall) -> RecallPreview:
+    return call_operation(session, PREVIEW_RECALL, recall)[0]
 
 
 def _recall_on_ledger(session: Session, recall: Recall, *, asks: bool) -> CommandResult:
@@ -167,7 +156,7 @@ def _recall_on_ledger(session: Session, recall: Recall, *, asks: bool) -> Comman
         preview = _fetch_preview(session, recall)
     except CareTraceError as error:
         return dataclasses.replace(result, note=f"the node did not say whether these are cases of other packs: {error}")
-    if preview is None or recall.with_contents:
+    if recall.with_contents:
         return result
     fields = result.fields | ({"contents": to_builtins(preview.contents)} if preview.contents else {})
     return dataclasses.replace(
@@ -175,14 +164,14 @@ def _recall_on_ledger(session: Session, recall: Recall, *, asks: bool) -> Comman
     )
 
 
-def _confirm_recall(recall: Recall, preview: RecallPreview | None) -> Recall:
+def _confirm_recall(recall: Recall, preview: RecallPreview) -> Recall:
     """Return the recall as the user has confirmed it: perhaps with the contents of its cases."""
-    packs = format_count(preview.packs, "pack") if preview else "packs"
+    packs = format_count(preview.packs, "pack")
     print_status(f"This recalls {packs} of lot {recall.lot} of {recall.gtin}, class {recall.level}.")
-    if preview and preview.contents and not recall.with_contents:
+    if preview.contents and not recall.with_contents:
         question = f"They are cases, and contain {_format_lots(preview.contents)}. Recall these too?"
         recall = replace(recall, with_contents=confirm(question))
-    for line in (*(_describe_reach(recall, preview) if preview else ()), _PERMANENT):
+    for line in (*_describe_reach(recall, preview), _PERMANENT):
         print_status(line)
     if not confirm("Recall them permanently?"):
         raise CareTraceError("recall.not_confirmed", "not confirmed; nothing was recalled")

@@ -94,7 +94,7 @@ def export_records(
 
 
 def _is_raw_message(result: Result) -> bool:
-    """Release 0.9.0 lists such messages. That is no failure: the export has the records converted from them."""
+    """A refused HL7 v2 message is no failure: the export has the records converted from them."""
     return isinstance(result, CareTraceError) and result.code == "record.raw_message"
 
 

@@ -170,7 +170,7 @@ def list_records(session: Session, who: str, linked: bool, with_names: bool) -> 
     rows = [
         [
             record.record,
-            record.categories or record.category,  # Nodes of release 0.1.0 only send the main category.
+            record.categories,
             record.year,
             record.custodian,
             record.time,

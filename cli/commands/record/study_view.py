@@ -105,13 +105,7 @@ def _fetch_view(
 ) -> tuple[Receipt, bytes]:
     """Have a holder serve a study's permit. Return the proof of that, and the view that the holder has signed."""
     path = STUDY_VIEW.path(access=IdKind.ACCESS.id(permitted.access))
-    try:
-        handed = retry_on_transient_errors(lambda: session.node.post(path, {}, StudyView), session.timeout_s)
-    except CareTraceError as error:
-        if error.code != "http.no_such_path":
-            raise
-        detail = f"the custodian serves only de-identified views, which {session.status.member}'s node cannot fetch"
-        raise CareTraceError("study.view_only", detail, hint=hint_for("study.view_only")) from None
+    handed = retry_on_transient_errors(lambda: session.node.post(path, {}, StudyView), session.timeout_s)
     served = await_commit(session, from_hex(handed.served).hex(), time.monotonic())
     event = served.event(AccessServed)
     signers = (

@@ -272,7 +272,7 @@ def _former_participants(session: Session, study_id: str) -> ResultRecipients:
     try:
         return call_operation(session, RESULT_RECIPIENTS, OneStudy(study_id))[0]
     except CareTraceError as error:
-        # An older node, or another hospital's, may still list the current ones.
+        # Another hospital's node may still list the current ones.
         session.feedback.note(f"former participants get no results: {error.message}")
         return ResultRecipients(patients=[])
 

@@ -38,7 +38,6 @@ from node.ledger.views.rendering import format_time_ms
 ListRecalls = Callable[[], RecallNews]
 ListLapsed = Callable[[StateReader, bytes, StudyEntry], Iterable[tuple[bytes, int]]]
 _AMENDMENT_NEWS_MS = 30 * 86_400_000
-# Older pages do not know these kinds, and show only the words.
 _RETRACTIONS = {
     "recall-undone": "The notice that {}, batch {}, is recalled was a mistake.",
     "recall-misdirected": "The recall notice about {}, batch {}, was not for you. It was recorded for you by mistake.",
@@ -159,7 +158,7 @@ class StudyChangeNoticeWorker(Worker[bytes]):
     async def work(self, keys: Sequence[bytes]) -> list[bytes]:
         """Write the missing notices."""
         for study_id in keys:
-            # Commands and older pages show only these words.
+            # Commands show only these words.
             words = "A study that you took part in has changed. It gets nothing more unless you agree again."
             details = PrivateMessageDetails(reference=IdKind.STUDY.id(study_id), words=words)
             for patient, version in await in_thread(self._lapsed, study_id, reads_only=True):

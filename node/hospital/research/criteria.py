@@ -7,7 +7,7 @@ import re
 from collections.abc import Collection, Iterable, Sequence
 from datetime import date
 
-from caretrace.clinical.codes import NEWER_SYSTEMS, SYSTEMS, normalise_code
+from caretrace.clinical.codes import NOT_IN_CRITERIA, SYSTEMS, normalise_code
 from caretrace.clinical.extracts import Resource, codes_at_paths, codes_of
 from node.formats.fhir.patient_matching import SEXES
 from node.hospital.research.deidentify import AGE_MAX
@@ -20,7 +20,7 @@ CATEGORY_OF = {"icd10": "condition", "atc": "medication", "rxnorm": "medication"
 _SYSTEM_OF = {
     prefix.removesuffix(":"): system
     for system, (prefix, _) in SYSTEMS.items()
-    if prefix and system not in NEWER_SYSTEMS
+    if prefix and system not in NOT_IN_CRITERIA
 }
 _OTHER_NAMES = {"snomed": "sct", "snomedct": "sct", "icd": "icd10", "gender": "sex"}
 _NOT_FACTS = frozenset({"refuted", "not-done", "not-taken", "cancelled"})

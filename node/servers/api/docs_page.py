@@ -10,8 +10,6 @@ from typing import Any
 from starlette.requests import Request
 from starlette.responses import HTMLResponse
 
-DOCS_PATHS = ("/docs", "/docs/oauth2-redirect", "/redoc")
-"""The last two are FastAPI's, which earlier releases answered."""
 _HEADERS = {"content-security-policy": "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'"}
 _STYLE = """
 :root { color-scheme: light dark; }

@@ -189,17 +189,6 @@ def test_the_list_says_which_hospital_did_not_answer_or_was_not_asked(
     assert "Sam South" not in str(officer)
 
 
-def test_a_node_of_an_earlier_release_still_shows_the_trail(week: Operated, monkeypatch: pytest.MonkeyPatch) -> None:
-    real = NodeClient._read
-    monkeypatch.setattr(
-        NodeClient, "_read", lambda n, m, path, *a, **k: real(n, m, path.replace("looks", "none"), *a, **k)
-    )
-
-    answer = week.ask("audit", "patient", "pia", "--node", "north")
-
-    assert (len(answer["entries"]) > 0, "looks" in answer) == (True, False)
-
-
 def test_another_hospital_answers_only_to_the_patients_pass_for_the_asking_member(week: Operated) -> None:
     did = week.ask("key", "show", "pia")["did"]
     now_s = week.chain.time_s

@@ -97,7 +97,7 @@ def test_north_has_more_than_records(merger: Merger) -> None:
 def test_east_uses_nothing_of_an_adopted_backup_before_the_vote(merger: Merger) -> None:
     merger.read("Move the contents")
 
-    until(lambda: any("waits for the vote" in each for each in merger.network.status("east").get("warnings", ())))
+    until(lambda: "waits for the vote" in str(merger.network.status("east")["conditions"]))
     assert "Weiss" not in merger.network.run("patient", "find", "4712", "--node", "east").stdout
 
 

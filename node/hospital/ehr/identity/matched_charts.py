@@ -146,7 +146,6 @@ class MatchedChartFinder:
         causes = await self._lookups.get(self._gap_causes, chart, query.is_own)
         if not causes or not (query.is_own or self._triggers.of(chart, is_requested=False, with_demands=False)):
             return found
-            self._index.discovery.enqueue(chart)  # It may have upgraded.
         found = found or ChartSyncCoverage()
         return replace(found, lacks=(*dict.fromkeys((*found.lacks, *(CoverageGap(each, ()) for each in causes))),))
 

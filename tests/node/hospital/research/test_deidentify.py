@@ -281,14 +281,15 @@ def test_a_code_without_a_name_may_hide_a_topic_unless_a_table_knows_it(code, is
     assert has_unclassifiable_code(result("a", code=code)) is is_doubtful
 
 
-def test_programs_of_0_6_0_get_only_codes_that_they_know_and_are_told_of_the_rest():
+def test_extracts_that_a_custodian_of_0_13_2_sends_twice_are_read_once_with_all_codes():
     cpt = concept("http://www.ama-assn.org/go/cpt", "83036")
     both = {"coding": cpt["coding"] + concept(LOINC, "4548-4")["coding"]}
     views = [view_of(result("a", code=code)) | {"id": name} for name, code in (("1", cpt), ("2", both))]
 
-    packed = PatientExtracts.of("", "", views, {})
+    without_cpt = view_of(result("a", code=concept(LOINC, "4548-4"))) | {"id": "2"}
 
-    assert ([codes_of(each) for each in packed.resources], sum(packed.left_out.values())) == ([["loinc:4548-4"]], 1)
+    packed = PatientExtracts("", "", [without_cpt], {"records with codes that only a newer CareTrace reads": 1}, views)
+
     assert (packed.views, packed.reasons) == (views, {})
 
 

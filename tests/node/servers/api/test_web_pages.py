@@ -73,7 +73,7 @@ async def test_nothing_beside_the_pages_is_served(chain: LiveChain, north: Membe
 async def test_the_page_of_the_routes_loads_nothing_and_is_closed_unless_the_docs_are_opened(
     chain: LiveChain, north: MemberNode, tmp_path: Path
 ) -> None:
-    closed = await answers(chain, north, tmp_path, "/docs", "/redoc")
+    closed = await answers(chain, north, tmp_path, "/docs", "/openapi.json")
     app = create_app(services_of(north, chain), URL, has_open_docs=True)
     async with served(app, tmp_path / "open.sock"), asking(tmp_path / "open.sock") as client:
         opened = [await client.get(path) for path in ("/docs", "/v1/status")]
