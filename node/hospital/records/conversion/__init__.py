@@ -8,4 +8,5 @@ Begin with ``converter``. It carries out the ``plan`` that ``planner`` makes for
   ``label_origins`` tells which are only guessed, and ``allergy_labels`` which an allergy no longer needs.
 * ``pending_allergies`` finds the allergies that a guessed label hides until their conversion.
 * ``retractor`` applies what a message takes back although it must not be stored.
+* ``upgrade`` converts stored originals again, once, if this release derives other facts from them.
 """

@@ -9,6 +9,7 @@ from caretrace.protocol.ids import IdKind
 from node.formats import document_types
 from node.formats.conversion.originals import convert_cda_or_hl7v2
 from node.formats.conversion.settings import ConversionSettings
+from node.hospital.member import stored_records
 from node.hospital.records.corrections import stored_letters
 from node.ledger.contracts.record_state import load_versions
 from node.settings.config import EhrSettings
@@ -77,7 +78,7 @@ async def test_a_stored_letter_is_closed_after_the_upgrade_without_a_command(tow
         with release_0_12_1():
             assert await readable_types(town, records) == CLOSED + READABLE
 
-        with patch.object(stored_letters, "RECORDS_AT_ONCE", 10):
+        with patch.object(stored_records, "RECORDS_AT_ONCE", 10):
             for _ in range(6):  # Each start goes on where the last one has stopped.
                 await stored_letters.StoredLetterLabeller(town.north.context, town.north.ingest_components).step()
         await town.settle()

@@ -1,0 +1,63 @@
+"""Converts those stored originals again of which this release derives something else than an earlier one did.
+
+An *upgrade rule* looks at one version that this member holds or has held, and returns the originals to convert again.
+A release that adds a rule to ``ReconversionWorker`` raises its ``revision``.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+
+from typing_extensions import override
+
+from node.hospital.member.context import MemberContext
+from node.hospital.member.stored_records import StoredRecordWorker, declare_progress
+from node.hospital.member.threads import in_thread
+from node.hospital.records.conversion.converter import ConversionWorker
+from node.hospital.records.ingest.request import IngestComponents
+from node.ledger.contracts.record_state import load_versions, require_record
+
+UpgradeRule = Callable[[IngestComponents, bytes], Iterable[bytes]]
+"""It blocks. After an interruption, it may see a version twice."""
+
+RULES: tuple[UpgradeRule, ...] = ()
+
+
+class ReconversionWorker(StoredRecordWorker):
+    """Its jobs are originals, by their first versions."""
+
+    name = "reconversions"
+    progress = declare_progress(
+        "originals converted again",
+        "how far the stored originals were [converted](conversion.md) again after an upgrade",
+    )
+    revision = 1
+    corrections_at_once = 8
+
+    def __init__(
+        self,
+        context: MemberContext,
+        components: IngestComponents,
+        conversions: ConversionWorker,
+        may_add: Callable[[bytes], bool],
+        has_opted_out: Callable[[bytes], bool],
+    ) -> None:
+        """``may_add`` tells whether the ledger lets this member add records to a chart. Both functions block."""
+        super().__init__(context, components.fact_store.data_keys)
+        self._components = components
+        self._conversions = conversions
+        self._may_add = may_add
+        self._has_opted_out = has_opted_out
+
+    @override
+    def find(self, version: bytes) -> Iterator[bytes]:
+        """Apply each rule."""
+        for rule in RULES:
+            for original in rule(self._components, version):
+                yield load_versions(self._context.state, original)[0]
+
+    @override
+    async def correct(self, record: bytes) -> bool:
+        """Convert an original, unless its chart takes no records: a fact would be withdrawn, and not replaced."""
+        chart = require_record(self._context.state, record).patient
+        if await in_thread(lambda: self._may_add(chart) and not self._has_opted_out(chart), reads_only=True):
+            return await self._conversions.convert(record, again=True)
+        return True
