@@ -5,7 +5,7 @@ from typing import Any
 import click
 import msgspec
 
-from caretrace.answers.status import LOSSES, NodeCondition
+from caretrace.answers.status import LOSSES, UNSAVED, NodeCondition
 from caretrace.client.errors import Exit
 from caretrace.client.session import Session
 from cli.command import CliCommand, CommandResult
@@ -19,31 +19,36 @@ from cli.summary import StatusMark, Summary, format_with_mark
 @click.option("--ready", "only_ready", is_flag=True, help="Check only readiness, as /readyz does. Use this in probes.")
 @with_diagnostic_session
 def check_node_health(session: Session, only_ready: bool) -> CommandResult:
-    """Check that a node is ready and has lost nothing: exit code 0, or 8 with the reasons."""
+    """Check that a node is ready, has lost nothing, and saves its data: exit code 0, or 8 with the reasons."""
     reasons = session.node.why_not_ready()
     fields: dict[str, Any] = {"ready": not reasons}
     if reasons:
         fields["why_not"] = reasons
     text = format_fields(fields.items())
-    if (
-        lost := []
-        if only_ready
-        else [each for each in fetch_node_status(session)[0].duties or () if each.kind in LOSSES]
-    ):
+    status = None if only_ready else fetch_node_status(session)[0]
+    if lost := [each for each in (status and status.duties) or () if each.kind in LOSSES]:
         fields["lost"] = msgspec.to_builtins(lost)
         text += "".join(f"\n\n{each.what}\n  do: {each.do}" for each in lost)
+    conditions = (status and status.conditions) or ()
+    if unsaved := [each for each in conditions if each.code in UNSAVED and each.severity == "fault"]:
+        fields["unsaved"] = msgspec.to_builtins(unsaved)
+        text += "".join(f"\n\n{format_condition(each)}" for each in unsaved)
 
     def summary() -> Summary:
         if only_ready:
             losses = ""
         elif lost:
             losses = ", and has lost data"
+        elif unsaved:
+            losses = ", and has data that exists only on this machine"
         else:
             losses = ", and reports no loss"
         lines = [format_with_mark(StatusMark.BAD, each) for each in reasons]
         lines += [format_condition(NodeCondition.of_alert(each)) for each in lost]
+        lines += map(format_condition, unsaved)
         body = "\n".join(lines)
         sentence = f"The node is {'not ready' if reasons else 'ready'}{losses}."
         return Summary(sentence, body=body, mark=StatusMark.BAD if body else StatusMark.GOOD)
 
-    return CommandResult(fields, text, exit_code=Exit.UNHEALTHY if reasons or lost else Exit.OK).with_summary(summary)
+    exit_code = Exit.UNHEALTHY if reasons or lost or unsaved else Exit.OK
+    return CommandResult(fields, text, exit_code=exit_code).with_summary(summary)

@@ -63,6 +63,14 @@ _OPTIONS = (
         type=bool,
         help="Whether clinicians read an admitted patient's records without a consent. A legal decision.",
     ),
+    click.option("--backup-folder", metavar="DIR", help="Where the node makes backups: another machine's disk."),
+    click.option("--backup-key", metavar="FILE", help="The key that decrypts them.  [NAME-backup.key, created]"),
+    click.option("--backup-passphrase-file", metavar="FILE", help="File with that key's passphrase."),
+    click.option(
+        "--second-place",
+        type=click.Choice(["replicated", "rehearsal"]),
+        help="Take patient data without backups: the disk is replicated, or the data is invented.",
+    ),
     if_needed_option,
 )
 
@@ -85,7 +93,16 @@ class NewHospitalOptions:
     yes: bool
     no_start: bool
     share_for_treatment: bool | None
+    backup_folder: str | None
+    backup_key: str | None
+    backup_passphrase_file: str | None
+    second_place: str | None
     if_needed: bool
+
+    def backup_answers(self) -> dict[str, str | None]:
+        """Return the options that answer the questions of ``setup backup``."""
+        names = ("backup_folder", "backup_key", "backup_passphrase_file", "second_place")
+        return {name: getattr(self, name) for name in names}
 
 
 def new_hospital_options(function: Function) -> Function:

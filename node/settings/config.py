@@ -344,6 +344,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     backup_days: Annotated[int, msgspec.Meta(ge=1, le=365)] = 28
     backup_ledger: Literal["auto", "on", "off"] = "auto"
     backup_bucket: Annotated[str, msgspec.Meta(pattern=rf"\A\Z|{_BUCKET}")] | BucketSettings = ""
+    second_place: Literal["backups", "replicated", "rehearsal"] = "backups"
     draft_protocol: bool = False
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     log_format: Literal["text", "json"] = "text"

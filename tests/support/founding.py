@@ -3,7 +3,9 @@
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from cli.home import save_settings
 from node.settings.config import format_multiaddr
+from node.settings.home import Home
 from testnet.cluster import Cluster, ClusterNode
 from tests.support.running_network import RunningNetwork, base_port
 
@@ -51,3 +53,5 @@ def make_home(network: RunningNetwork, name: str, *protection: str) -> None:
     place = network.place(name)
     where = ("--home", str(place.home), "--port", place.p2p.rpartition("/")[2], "--http", place.http)
     network.ask("init", "--name", name, *where, "--organisation-key", cold_key(network, name), *protection)
+    if "--passphrase-file" in protection:
+        save_settings(Home(place.home), {"second_place": "rehearsal"})

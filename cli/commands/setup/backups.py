@@ -1,4 +1,4 @@
-"""The step of ``caretrace setup`` that lets the node make its own backups."""
+"""The step of ``setup``, ``found`` and ``join`` that gives a node its second place: usually backups."""
 
 import os
 import shlex
@@ -7,25 +7,50 @@ from pathlib import Path
 from caretrace.client.errors import usage_error
 from caretrace.keys.private_file import user_name_of_uid
 from cli.commands.setup.wizard import NONE, SetupWizard
+from cli.founding.new_member import JoiningMember, NewHospitalOptions
 from cli.home import run_as_home_owner
 from cli.passphrases import CliPassphraseSource
-from cli.prompts import print_status
+from cli.prompts import has_terminal, print_status
 from cli.service import is_in_container
 from node.hospital.backup.acceptance import accept_folder, is_folder_accepted
 from node.hospital.backup.encryption import create_backup_key, load_backup_key, parse_recipient
+from node.hospital.backup.second_place import lacks_second_place
 from node.hospital.backup.sets import BackupFolder
 
 USUAL_FOLDER = "/var/backups/caretrace"
 """The package and the image create it, and the node's service may write there."""
 
 
-def configure_backups(setup: SetupWizard) -> str:
-    """Choose the folder of the backups, and the key that decrypts them."""
+def ask_new_member_for_backups(me: JoiningMember, options: NewHospitalOptions) -> None:
+    """Ask for the second place before the first start. Without an answer, ``setup`` asks again."""
+    if me.has_joined:
+        return
+    answers = options.backup_answers()
+    setup = SetupWizard(me.home, me.service, answers, is_unattended=options.yes or not has_terminal())
+    if any(answers.values()):
+        print_status(configure_backups(setup))
+    elif setup.is_interactive and lacks_second_place(me.home, setup.config):
+        print_status(configure_backups(setup, suggests_folder=False))
+
+
+def configure_backups(setup: SetupWizard, *, suggests_folder: bool = True) -> str:
+    """Choose the folder of the backups and the key that decrypts them, or say why the node needs none."""
     current = setup.config.backup_folder and str(setup.home.resolve(setup.config.backup_folder))
     usual = USUAL_FOLDER if setup.service or is_in_container() else None
-    typed = setup.ask("Folder for backups, on another machine's disk", "--backup-folder", current or usual)
+    is_declared = setup.is_given("--second-place")
+    if is_declared:
+        _declare_second_place(setup)
+    question = "Folder for backups, on another machine's disk"
+    if is_declared or not suggests_folder:
+        question, usual = f"{question} ({NONE}: later)", NONE
+    is_answered = is_declared and not setup.is_given("--backup-folder")
+    typed = current if is_answered else setup.ask(question, "--backup-folder", current or usual)
     if not typed:
         setup.save({("backup_folder",): ""})
+        if suggests_folder and not is_declared and lacks_second_place(setup.home, setup.config):
+            _declare_second_place(setup)
+        if lacks_second_place(setup.home, setup.config):
+            return "The node makes no backups. A new node takes no patient data until then: caretrace setup backup"
         return "The node makes no backups."
     folder = Path(typed).expanduser().absolute()
     if str(folder) == current:
@@ -44,6 +69,15 @@ def configure_backups(setup: SetupWizard) -> str:
     return f"The node makes a backup in {folder} every {setup.config.backup_minutes} minutes."
 
 
+def _declare_second_place(setup: SetupWizard) -> None:
+    question = "Is the node's disk replicated to another machine, or is this a rehearsal? (replicated, rehearsal, none)"
+    current = setup.config.second_place
+    answer = setup.ask(question, "--second-place", NONE if current == "backups" else current).lower() or "backups"
+    if answer not in ("backups", "replicated", "rehearsal"):
+        raise usage_error(f"{answer!r} is no second place", "answer replicated, rehearsal or none")
+    setup.save({("second_place",): answer})
+
+
 def _confirm_new_disk(setup: SetupWizard, folder: Path) -> None:
     problem = f"{folder} has none of this node's backups"
     if setup.ask(f"{problem}. Is a new disk mounted there?", "--backup-new-disk", "no").lower() not in ("y", "yes"):
@@ -60,6 +94,11 @@ def _prepare_folder(setup: SetupWizard, folder: Path) -> None:
         raise usage_error(f"there is no folder {folder.parent}", "mount its disk")
     folder.mkdir(mode=0o700, exist_ok=True)
     owner = setup.home.path.stat()
+    if setup.service and owner.st_uid == 0:
+        # The service gets a new home only at its first start.
+        if all(each.name == "lost+found" for each in folder.iterdir()):
+            setup.service.chown_folder(folder)
+        return
     if folder.stat().st_uid == owner.st_uid:
         return
     if os.geteuid() or any(each.name != "lost+found" for each in folder.iterdir()):

@@ -1,8 +1,8 @@
 """``caretrace setup``: connects a hospital's node with its staff, its login provider and its EHR.
 
 Setup has *parts*, such as ``login`` or ``hl7``, whose steps are in ``steps`` and ``backups``. It runs the part that the
-user names, or else the address, the logins and the EHR. An *unattended* run asks nothing. Unless it names a part, it
-runs each part that has an option.
+user names, or else the address, the logins, the EHR, and the backups if they are missing. An *unattended* run asks
+nothing. Unless it names a part, it runs each part that has an option.
 
 * Each part is saved as soon as it works, so a later failure loses no earlier answer. At a terminal, a failed part is
   asked again.
@@ -57,6 +57,7 @@ from cli.preflight import Risk, Severity, find_stop_risks, force_option, warn_or
 from cli.prompts import print_status
 from cli.service import BackgroundProcess, home_and_service, is_in_container
 from cli.summary import StatusMark, Summary
+from node.hospital.backup.second_place import lacks_second_place
 from node.hospital.backup.sets import BackupError
 from node.settings.config import ConfigError, parse_host_port
 
@@ -140,6 +141,7 @@ _OPTIONS = {
     ),
     "backup": (
         ("--backup-folder", "DIR", f"Where the node makes backups, or none.  [{USUAL_FOLDER}]"),
+        ("--second-place", "KIND", "Take patient data without backups: replicated (disk), rehearsal, or none."),
         ("--backup-new-disk", "yes|no", "Begin again in that folder, although its earlier backups are gone.  [no]"),
         ("--backup-to", "AGE1…", "The public keys that they are encrypted to, with commas."),
         ("--backup-key", "FILE", "Or their private key. It is created if the backups have no key yet."),
@@ -179,6 +181,8 @@ def run_setup_wizard(
     parts = _choose_parts(part, options, is_unattended=unattended)
     run = SetupWizard(*home_and_service(home), options, is_unattended=unattended)
     warn_of_unknown_variables(run.environment)
+    if not part and run.is_interactive and lacks_second_place(run.home, run.config):
+        parts = (*parts, "backup")
     try:
         for name in parts:
             print_status(f"✓ {_until_it_works(_PARTS[name], run)}\n")

@@ -383,6 +383,7 @@ class DemographicsStore:
         return None if entry and entry.typed_for not in (b"", self._mrn_index.owner(mrn)) else entry
 
     def _keep(self, mrn: str, entry: _Entry) -> None:
+        self._data_keys.require_second_place()
         self._replace(mrn, self._stored(mrn), entry)
 
     def _replace(self, mrn: str, before: _Entry | None, entry: _Entry) -> None:

@@ -457,6 +457,7 @@ class MrnIndex:
                 self._link(patient, own, confirmation)
 
     def _link(self, patient: bytes, mrns: Sequence[str], confirmation: ChangeAttribution | None) -> None:
+        self._data_keys.require_second_place()
         with self._changing:
             self._list(patient, mrns)
             for mrn in mrns:

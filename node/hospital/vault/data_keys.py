@@ -30,7 +30,13 @@ from caretrace.keys.encryption import (
     seal_pointer,
 )
 from caretrace.protocol.codec import UINT_MAX, DecodeError, Form, Uint, Value, encode
-from node.hospital.vault.errors import BlobNotFoundError, DataKeyDamagedError, RowDamagedError, VaultError
+from node.hospital.vault.errors import (
+    BlobNotFoundError,
+    DataKeyDamagedError,
+    NoSecondPlaceError,
+    RowDamagedError,
+    VaultError,
+)
 from node.hospital.vault.id_set import StoredIdSet
 from node.hospital.vault.lru_cache import BoundedCache
 from node.hospital.vault.row_encryption import AtRestCipher
@@ -114,6 +120,7 @@ class DataKeyStore:
         store: their store. Use ``store.transaction()`` to make several writes one transaction.
         copies: a row for each record that another holder has sent.
         patients_with_copies: the patients of those records. Touch one to have their copies checked against consents.
+        takes_patient_data: false for a new node without a second place (``backup.second_place``).
     """
 
     def __init__(
@@ -128,6 +135,7 @@ class DataKeyStore:
         ``version`` returns the network's protocol version, which decides the format of new ciphertexts.
         """
         self.store = store
+        self.takes_patient_data = True
         self._cipher = AtRestCipher(encryption_key, encryption_secrets, version)
         self._public = encryption_key
         self._secrets = encryption_secrets
@@ -137,6 +145,15 @@ class DataKeyStore:
         self._pointers = BoundedCache[tuple[bytes, bytes], Location | str](POINTERS_MAX)
         # By the stored bytes, so that a value that was changed or damaged is decrypted again.
         self._opened_known = lru_cache(KNOWN_MAX)(self._cipher.decrypt)
+
+    def require_second_place(self) -> None:
+        """Call this before storing a record, a name, an MRN or a message. Restrictions are always stored.
+
+        Raises:
+            NoSecondPlaceError: the data would be lost with this machine.
+        """
+        if not self.takes_patient_data:
+            raise NoSecondPlaceError
 
     def rows(self, kind: str) -> EncryptedRows:
         """Return the encrypted rows of a kind, for a feature that must list or erase its secrets."""

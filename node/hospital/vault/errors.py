@@ -25,6 +25,16 @@ class VaultFullError(VaultError):
     code = "vault.full"
 
 
+class NoSecondPlaceError(VaultFullError):
+    """A new node makes no backups, so it takes no patient data. As with a full disk, nothing is stored."""
+
+    code = "vault.no_second_place"
+
+    def __init__(self) -> None:
+        # An HL7 acknowledgement has room for 80 characters.
+        super().__init__("no patient data without backups: caretrace setup backup")
+
+
 class VaultUnreachableError(VaultError):
     """The vault's disk or object store does not answer, or refuses this node. The stored data is not lost."""
 

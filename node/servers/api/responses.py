@@ -30,7 +30,7 @@ from caretrace.protocol.record import REGISTERED_MAX
 from caretrace.protocol.refusals import REFUSALS
 from node.formats.fhir.elements import operation_outcome
 from node.hospital.records.store.record_identity import Pairing
-from node.hospital.vault.errors import VaultError, VaultFullError, VaultUnreachableError
+from node.hospital.vault.errors import NoSecondPlaceError, VaultError, VaultFullError, VaultUnreachableError
 from node.ledger.views.rendering import LIST_LENGTH_MAX, PAGE_LENGTH_MAX
 from storage.database import DatabaseCorruptError, DatabaseError, DiskFailedError, DiskFullError
 
@@ -170,7 +170,10 @@ async def handle_disk_error(
         on_damage(error)
     status = 500
     hint = "ask the node to verify its ledger"
-    if isinstance(error, VaultFullError):
+    if isinstance(error, NoSecondPlaceError):
+        status = 507
+        hint = "the node's operator types that command, and can also declare a replicated disk or a rehearsal there"
+    elif isinstance(error, VaultFullError):
         status = 507
         hint = "free some space on the node's disk"
     elif isinstance(error, VaultUnreachableError):

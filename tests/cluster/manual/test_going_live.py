@@ -78,7 +78,7 @@ class Machine:
     def begin(self, command: str) -> Dialogue:
         """Type a command that asks questions, with the ports of this test."""
         _, *words = shlex.split(self.adapted(command))
-        ports = ["--port", self._peers]
+        ports = ["--port", self._peers, "--second-place", "rehearsal"]
         if words[0] == "setup":
             of_parts = {
                 "setup": ["--listen", f"127.0.0.1:{self._https}"],

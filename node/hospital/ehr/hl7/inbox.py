@@ -50,6 +50,7 @@ from node.hospital.people.unclaimed import PatientRegistrar, PatientRegistration
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import (
     DataKeyDamagedError,
+    NoSecondPlaceError,
     RowDamagedError,
     VaultError,
     VaultFullError,
@@ -115,6 +116,7 @@ class Hl7Inbox(SingleJobWorker):
         self._handler = handler
         self._registrar = registrar
         self._feed_log = feed_log
+        self._data_keys = data_keys
         self._bytes_max = bytes_max
         self._queue = InboxQueue()
         self._is_loaded = False
@@ -166,6 +168,8 @@ class Hl7Inbox(SingleJobWorker):
                 return False
             if entry.protects:
                 entry = replace(entry, failure=None)  # Even an unusable one gets its turn, to set the protection.
+            else:
+                self._data_keys.require_second_place()
             if entry.failure and (self.is_crowded() or await in_thread(self.is_unwanted, entry)):
                 await in_thread(self._leave_gap, entry)
                 raise Hl7MessageError(entry.failure.code, entry.failure.detail)
@@ -312,6 +316,8 @@ class Hl7Inbox(SingleJobWorker):
             return MessageFailure(error.code, str(error), "stay")
         except (Hl7MessageError, PatientRegistrationError) as error:
             return MessageFailure(error.code, str(error), "transient" if error.is_transient else "refused")
+        except NoSecondPlaceError as error:
+            return MessageFailure(error.code, str(error), "transient")
         except (VaultFullError, VaultUnreachableError) as error:
             return MessageFailure(error.code, _DISK_FAILURE, "transient")
         except VaultError as error:

@@ -25,7 +25,7 @@ from node.hospital.ehr.progress import SyncStateStore, make_sync_problem
 from node.hospital.member.context import MemberContext
 from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.member.threads import in_thread
-from node.hospital.vault.errors import VaultError
+from node.hospital.vault.errors import NoSecondPlaceError, VaultError
 from node.settings.config import EhrSettings
 
 
@@ -89,6 +89,9 @@ class Hl7Receiver:
         except Hl7MessageError as error:
             rejection = Hl7Rejection(error.code, str(error))
             await report_feed_problem(self._progress, make_sync_problem(name, error.code, error, self._wall_ms()))
+        except NoSecondPlaceError as error:
+            # A lost connection would not tell the sender's operator what is missing.
+            rejection = Hl7Rejection(error.code, str(error), is_transient=True)
         except VaultError as error:
             why = str(error) if isinstance(error, InboxFullError) else "the node cannot use its disk now"
             if self._settings.mllp_ack == "received":

@@ -410,6 +410,7 @@ class UploadService:
         return _EncryptedContent(DataKey(key, blob, 0), file, sealer.commitment, pointer, metadata.file_name)
 
     def _begin(self, metadata: RecordMetadata) -> tuple[bytes, BlobWriter]:
+        self._data_keys.require_second_place()
         blob = new_blob_id(self._data_keys.digest, metadata.resource_id)
         return blob, self._vault.begin_with_id(blob)
 
