@@ -10,11 +10,15 @@ Example: ``decode_text(b"Wa\xb3\xeasa", "windows-1250")`` is "Wałęsa". Without
 import codecs
 import json
 import re
+from collections.abc import Iterable, Iterator
+from itertools import chain
 
 _COMMON = re.compile("[\u00a0-\u017f\u0218-\u021b\u0386-\u03ce\u0401-\u045f\u05d0-\u05ea\u0621-\u064a]")
 """The usual characters that take two bytes in UTF-8. Others arise by accident, as from "ÓŁ" in ISO 8859-2."""
 _LONG = re.compile("[^\0-\u07ff]")
 """The characters that take more. Text in another encoding hardly ever looks like one."""
+_UNDECODED = re.compile("[\udc80-\udcff]")
+_NOT_ASCII = bytes(range(0x80, 0x100))
 
 
 class EncodingError(ValueError):
@@ -57,22 +61,57 @@ def decode_text(data: bytes, stated: str = "") -> str:
     try:
         text = data.decode(encoding)
     except UnicodeDecodeError as error:
-        line = len((data[: error.start].decode(encoding, "replace").encode() + b".").splitlines())
-        raise EncodingError(f"line {line} is not in {encoding.removesuffix('-sig').upper()}") from None
-    if not encoding.startswith("utf") and _is_utf8(data, is_single_byte=len(text) == len(data)):
-        raise EncodingError(f"it is in UTF-8, and not in {encoding.upper()}")
+        raise _misfit(error, encoding) from None
+    _refuse_utf8(data, encoding, is_single_byte=len(text) == len(data))
     return text
 
 
+def decode_stream(chunks: Iterable[bytes], stated: str = "") -> Iterator[str]:
+    """Decode a file that need not fit into memory, chunk by chunk. Raises like ``decode_text``."""
+    rest = iter(chunks)
+    first = next(rest, b"")
+    encoding = encoding_of(first, stated)
+    decoder = codecs.getincrementaldecoder(encoding)()
+    lines_before = 0
+    for chunk in chain([first], filter(None, rest), [b""]):
+        try:
+            text = decoder.decode(chunk, final=not chunk)
+        except UnicodeDecodeError as error:
+            raise _misfit(error, encoding, lines_before) from None
+        # The ends of a chunk may be parts of a character.
+        _refuse_utf8(chunk.lstrip(_NOT_ASCII).rstrip(_NOT_ASCII), encoding, is_single_byte=len(text) == len(chunk))
+        lines_before += text.count("\n")
+        yield text
+
+
 def decode_ascii_values(data: bytes) -> str:
-    """Decode a text of which only ASCII matters, such as a list of lots. Letters of a code page become U+FFFD."""
-    return data.decode(encoding_of(data), "replace")
+    """Decode a text of which only ASCII matters, such as a list of lots.
+
+    The letters of a code page stay bytes, as Python's surrogate escapes. A value for which ``has_undecoded_bytes`` is
+    true must be refused, and a message shows it by ``repr``.
+    """
+    encoding = encoding_of(data)
+    return data.decode(encoding, "surrogateescape" if encoding.startswith("utf-8") else "replace")
 
 
-def _is_utf8(data: bytes, *, is_single_byte: bool) -> bool:
-    """Say whether bytes that fit another encoding are UTF-8, beyond what can be an accident."""
+def has_undecoded_bytes(text: str) -> bool:
+    """Tell whether a part of the result of ``decode_ascii_values`` was in a code page."""
+    return _UNDECODED.search(text) is not None
+
+
+def _misfit(error: UnicodeDecodeError, encoding: str, lines_before: int = 0) -> EncodingError:
+    before = error.object[: error.start].decode(encoding, "replace")
+    line = len((before.encode() + b".").splitlines())
+    return EncodingError(f"line {lines_before + line} is not in {encoding.removesuffix('-sig').upper()}")
+
+
+def _refuse_utf8(data: bytes, encoding: str, *, is_single_byte: bool) -> None:
+    """Refuse bytes that fit another encoding but are UTF-8, beyond what can be an accident."""
+    if encoding.startswith("utf"):
+        return
     try:
         text = data.decode()
     except UnicodeDecodeError:
-        return False
-    return bool(_LONG.search(text) or (is_single_byte and _COMMON.search(text)))
+        return
+    if _LONG.search(text) or (is_single_byte and _COMMON.search(text)):
+        raise EncodingError(f"it is in UTF-8, and not in {encoding.upper()}")

@@ -10,16 +10,20 @@ from caretrace.client.session import Session
 from cli.account_changes import KnownAccounts
 from cli.import_files import TableInput, read_file_or_sheets, unreadable_file_error
 from cli.summary import format_count
-from node.hospital.access_log.formats import AuditFileReader, Values, read_table_fields
+from node.hospital.access_log.formats import Values, read_table_fields, text_lines
 from node.hospital.access_log.ingest import InvalidAuditEventError, TableHeaderError, UnreadableInputError
 from node.hospital.sso.account_schemes import AccountScheme
-from node.settings.config import LogSourceSettings
 
 _COLUMNS = {"old": ("old", "old account", "did"), "new": ("new", "new account")}
 
 
 def read_account_table(
-    session: Session, file: Path, known: KnownAccounts, changing: list[LoginAccount], scheme: AccountScheme
+    session: Session,
+    file: Path,
+    encoding: str,
+    known: KnownAccounts,
+    changing: list[LoginAccount],
+    scheme: AccountScheme,
 ) -> dict[str, NewAccount]:
     """Return the new accounts by DID.
 
@@ -32,7 +36,7 @@ def read_account_table(
             by_text[text.casefold()].add(each.practitioner.did)
     mapped: dict[str, NewAccount] = {}
     skipped = 0
-    for where, old, new in _read_rows(session, file):
+    for where, old, new in _read_rows(session, file, encoding):
         dids = by_text.get(old.casefold(), set())
         if len(dids) > 1:
             raise usage_error(
@@ -50,12 +54,11 @@ def read_account_table(
     return mapped
 
 
-def _read_rows(session: Session, file: Path) -> Iterator[tuple[str, str, str]]:
+def _read_rows(session: Session, file: Path, encoding: str) -> Iterator[tuple[str, str, str]]:
     rows = list[Values]()
 
     def take(part: TableInput) -> None:
-        lines = AuditFileReader(part.read, LogSourceSettings()).lines()
-        rows.extend(read_table_fields(lines, _COLUMNS, list(_COLUMNS))[1])
+        rows.extend(read_table_fields(text_lines(part.read, encoding), _COLUMNS, list(_COLUMNS))[1])
 
     try:
         for note in read_file_or_sheets(file, take):

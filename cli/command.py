@@ -20,7 +20,6 @@ Example: ``CommandResult({"count": 2}, "count 2").with_sentence("Found 2 records
 sentence and the warning in a terminal. A pipe gets "count 2" and the warning.
 """
 
-import codecs
 import errno
 import json
 import os
@@ -42,6 +41,7 @@ from caretrace.client.errors import CareTraceError, Exit, coded_error_types
 from caretrace.client.feedback import Feedback
 from caretrace.keys.private_file import user_name_of_uid
 from caretrace.protocol.codes import ROLES
+from caretrace.text import decode_ascii_values
 from cli.layout import (
     VERBOSE,
     format_for_stderr,
@@ -554,14 +554,6 @@ class TerminalFeedback(Feedback):
 # --- Files that people give to a command ------------------------------------------------------------------------------
 
 
-# UTF-32 first: its little-endian mark begins with that of UTF-16.
-_MARKS = (
-    (codecs.BOM_UTF32_LE, "utf-32"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
 _PROGRAMS = {
     b"PK\x03\x04": "a workbook (xlsx, ods) or another archive",
     b"\xd0\xcf\x11\xe0": "a workbook of an old Excel (xls)",
@@ -580,9 +572,7 @@ def read_file_bounded(path: Path, size_bytes_max: int) -> bytes:
 
 
 def read_text(path: Path, size_bytes_max: int) -> str:
-    """Read a text file in the encoding in which it was saved: UTF-8, UTF-16, or the code page of an old program.
-
-    A code page is read as Latin-1: ASCII is correct then, and no byte of other characters is lost.
+    """Read a text file whose values are ASCII, as ``decode_ascii_values`` does.
 
     Raises:
         CareTraceError: it is too large, or not a text.
@@ -594,23 +584,9 @@ def read_text(path: Path, size_bytes_max: int) -> str:
     for start, what in _PROGRAMS.items():
         if data.startswith(start):
             raise _unreadable(path, what, "in Excel or LibreOffice choose Save As, then CSV UTF-8 or Unicode text")
-    try:
-        return data.decode(_encoding(data))
-    except UnicodeDecodeError:
-        if b"\0" in data:
-            raise _unreadable(path, "not a text", "save it as CSV UTF-8") from None
-        return data.decode("latin-1")
-
-
-def _encoding(data: bytes) -> str:
-    for mark, encoding in _MARKS:
-        if data.startswith(mark):
-            return encoding
-    # UTF-16 without a mark is recognised by the zeros beside its ASCII characters.
-    for encoding, zeros in (("utf-16-le", data[1::2]), ("utf-16-be", data[::2])):
-        if len(zeros) < 2 * zeros.count(0):
-            return encoding
-    return "utf-8"
+    if "\0" in (text := decode_ascii_values(data)):
+        raise _unreadable(path, "not a text", "save it as CSV UTF-8")
+    return text
 
 
 def _unreadable(path: Path, what: str, hint: str) -> CareTraceError:

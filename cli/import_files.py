@@ -12,10 +12,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
+from cli.options import ENCODING_HINT
 from node.formats.xlsx import WorkbookError, is_workbook, sheets_including_hidden_rows, visible_files
 from node.hospital.access_log.ingest import (
     TableHeaderError,
     UnreadableInputError,
+    WrongEncodingError,
 )
 
 _GZIP = b"\x1f\x8b"
@@ -83,6 +85,8 @@ def unreadable_file_error(
 def _form_errors() -> Iterator[None]:
     try:
         yield
+    except WrongEncodingError as error:
+        raise WrongEncodingError(str(error), ENCODING_HINT) from None
     except (WorkbookError, EOFError, gzip.BadGzipFile, zlib.error) as error:
         raise UnreadableInputError(str(error)) from None
 

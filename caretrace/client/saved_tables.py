@@ -5,50 +5,44 @@ rows that stay keep their bytes. A table is *clean* only if each row names its p
 of somebody who has withdrawn, so the caller must name the table.
 """
 
-import csv
 import re
-from collections.abc import Collection, Iterable, Iterator
-from itertools import chain
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import IO, Any
 
 import msgspec
 
+from caretrace.tables import NoHeaderError, Table, TableError, find_table
+from caretrace.text import encoding_of
+
 _PSEUDONYM = re.compile(r"p[0-9a-f]{16}")
-_SEPARATORS = ",;\t|"
-_BYTES_AS_THEY_ARE = "latin-1"
+_BYTES_AS_THEY_ARE = "surrogateescape"
 """Reads every encoding that extends ASCII well enough to find pseudonyms, and writes the same bytes back."""
-_BYTE_ORDER_MARKS = ("\ufeff", "\xef\xbb\xbf")
-"""As UTF-16 and UTF-32 decode theirs, and that of UTF-8 in Latin-1."""
 
 _Row = tuple[str, str | None]
 """A row's text, and its patient: empty for a heading or a blank row, and None if it is unknown."""
 
 
-def _encoding_of(path: Path, otherwise: str = _BYTES_AS_THEY_ARE) -> str:
-    """Recognise UTF-16 and UTF-32 by their mark, or by the zeros in the first characters, which are ASCII."""
+def _encoding_of(path: Path) -> str:
+    """Return the file's encoding in the form that keeps a byte order mark as a character, and adds none."""
     with path.open("rb") as file:
         start = file.read(4)
-    for encoding in ("utf-32-le", "utf-32-be", "utf-16-le", "utf-16-be"):
-        text = start.decode(encoding, "replace").removeprefix("\ufeff")
-        if start and text.isascii() and "\0" not in text:
-            return encoding
-    return otherwise
+    encoding = encoding_of(start).removesuffix("-sig")
+    return encoding + ("-le" if start[0] == 0xFF else "-be") if encoding in ("utf-16", "utf-32") else encoding
 
 
 def count_lines(path: Path) -> int:
     """Count the lines of a file that are not blank."""
     with path.open(encoding=_encoding_of(path), errors="replace") as text:
-        return sum(1 for line in text if _without_mark(line).strip())
+        return sum(1 for line in text if line.removeprefix("\ufeff").strip())
 
 
-def read_rows(path: Path) -> list[list[str]]:
-    """Return the rows of a small CSV file; none if it is no table."""
-    with path.open(encoding=_encoding_of(path, "utf-8"), errors="replace", newline="") as text:
-        heading = _without_mark(text.readline())
+def read_rows(path: Path, column: str) -> list[list[str]]:
+    """Return the rows below the header of a small CSV file; none if it is no table with that column."""
+    with path.open(encoding=_encoding_of(path), errors="replace", newline="") as text:
         try:
-            return [row for row in csv.reader(chain([heading], text), delimiter=_separator_in(heading)) if row]
-        except csv.Error:
+            return [row.cells for row in _table_with(column, text).rows() if any(row.cells)]
+        except (NoHeaderError, TableError):
             return []
 
 
@@ -60,51 +54,47 @@ def copy_only_patients(path: Path, patients: Collection[str], target: IO[bytes])
     encoding = _encoding_of(path)
     is_clean = True
     try:
-        with path.open(encoding=encoding, newline="") as lines:
+        with path.open(encoding=encoding, errors=_BYTES_AS_THEY_ARE, newline="") as lines:
             for text, patient in _csv_rows(lines) if path.suffix == ".csv" else _ndjson_rows(lines):
                 is_clean &= patient is not None
                 if not patient or patient in patients:
-                    target.write(text.encode(encoding))
-    except (csv.Error, UnicodeError):
+                    target.write(text.encode(encoding, _BYTES_AS_THEY_ARE))
+    except (NoHeaderError, TableError, UnicodeError):
         target.seek(0)
         target.truncate()
         with path.open("rb") as file:
             target.writelines(file)
-        return False
+        return not count_lines(path)
     return is_clean
 
 
+def _table_with(column: str, lines: Iterable[str]) -> Table:
+    def columns_in(cells: Sequence[str]) -> set[str]:
+        return {cell.lower() for cell in cells} & {column}
+
+    return find_table(lines, columns_in, bool)
+
+
 def _csv_rows(file: IO[str]) -> Iterator[_Row]:
-    heading = file.readline()
-    yield heading, ""
-    separator = _separator_in(heading)
-    names = [name.strip().lower() for name in next(csv.reader([_without_mark(heading)], delimiter=separator), [])]
-    if heading and "patient" not in names:
-        raise csv.Error("no column has the patients")
-    # A quoted cell may have several lines.
-    taken = list[str]()
-
-    def lines() -> Iterator[str]:
-        for line in file:
-            taken.append(line)
-            yield line
-
-    for cells in csv.reader(lines(), delimiter=separator, strict=True):
-        cell = dict(zip(names, cells, strict=False)).get("patient", "")
-        yield "".join(taken), _pseudonym_in(cell) if "".join(cells).strip() else ""
-        taken.clear()
+    table = _table_with("patient", file)
+    for line in table.above:
+        yield line, None if _PSEUDONYM.search(line.lower()) else ""
+    yield table.header.text, ""
+    place = [cell.lower() for cell in table.header.cells].index("patient")
+    for _, cells, text in table.rows():
+        yield text, _pseudonym_in("".join(cells[place : place + 1])) if any(cells) else ""
 
 
 def _ndjson_rows(lines: Iterable[str]) -> Iterator[_Row]:
     for number, line in enumerate(lines):
-        text = line if number else _without_mark(line)
+        text = line if number else line.removeprefix("\ufeff")
         yield line.removesuffix(text), ""
         yield text, _patient_of_resource(text) if text.strip() else ""
 
 
 def _patient_of_resource(text: str) -> str | None:
     try:
-        resource = msgspec.json.decode(text, type=dict[str, Any])
+        resource = msgspec.json.decode(text.encode(errors="replace"), type=dict[str, Any])
     except msgspec.DecodeError:
         return None
     if resource.get("resourceType") == "Patient":
@@ -116,11 +106,3 @@ def _patient_of_resource(text: str) -> str | None:
 def _pseudonym_in(cell: str) -> str | None:
     text = cell.strip().lower()
     return text if _PSEUDONYM.fullmatch(text) else None
-
-
-def _separator_in(heading: str) -> str:
-    return max(_SEPARATORS, key=heading.count)
-
-
-def _without_mark(line: str) -> str:
-    return next((line.removeprefix(mark) for mark in _BYTE_ORDER_MARKS if line.startswith(mark)), line)

@@ -226,7 +226,7 @@ class StudyExportFolder:
             write_private(new / codes.name, codes.read_bytes(), replace=True)
         if (dictionary := self._folder / "dictionary.csv").exists():
             # The release that wrote the tables may have had other columns, and other meanings.
-            _write_dictionary(new, [row for row in read_rows(dictionary)[1:] if row[0] != "withdrawn.csv"])
+            _write_dictionary(new, [row for row in read_rows(dictionary, "meaning") if row[0] != "withdrawn.csv"])
         is_anybody_gone = bool(self._kept.withdrawn) or len(kept) < len(self._kept.patients)
         about = self._kept.manifest | {"not_cleaned": in_doubt if is_anybody_gone else []}
         return self._finish(new, kept, participants, about, time)

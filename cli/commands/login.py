@@ -19,7 +19,7 @@ from caretrace.operations.staff_links import MAP_ACCOUNTS, AccountMapping
 from cli.account_changes import KnownAccounts, describe_coming_loss
 from cli.command import CommandGroup, CommandResult
 from cli.layout import ColouredVerdict, format_fields, format_table, printable
-from cli.options import with_options, with_read_only_session
+from cli.options import encoding_option, with_options, with_read_only_session
 from cli.session import home_of_node
 from cli.summary import StatusMark, format_count
 from node.hospital.sso.account_schemes import AccountScheme
@@ -187,10 +187,11 @@ def _show_outlooks(session: Session, scheme: AccountScheme, done: str) -> Comman
     type=click.Choice(["account", "fhirUser"], case_sensitive=False),
     help="Instead of a file: what stays the same for everybody.",
 )
+@encoding_option
 @_scheme_options
 @with_read_only_session
 def map_accounts(
-    session: Session, file: Path | None, same: str | None, issuer: str | None, person_claim: str | None
+    session: Session, file: Path | None, same: str | None, encoding: str, issuer: str | None, person_claim: str | None
 ) -> CommandResult:
     """Say which account each person will have after a change of issuer or person_claim.
 
@@ -214,7 +215,7 @@ def map_accounts(
         # Imported late: it loads the readers of tables.
         from cli.account_table import read_account_table
 
-        mapped = read_account_table(session, file, known, changing, scheme)
+        mapped = read_account_table(session, file, encoding, known, changing, scheme)
     elif same == "account":
         subjects = {each.practitioner.did: known.value_of(each.subject, scheme)[1] for each in changing}
         mapped = {did: NewAccount(scheme.issuer, scheme.subject_of(value)) for did, value in subjects.items()}

@@ -7,31 +7,22 @@ lot. ``is_saved`` says that the text is from a file, and ``is_cell`` that a spre
 what looks like a date or like "1,234" may be a damaged lot.
 """
 
-import csv
 import re
 from collections.abc import Iterator
-from io import BytesIO, StringIO
-from itertools import islice, pairwise
+from io import BytesIO
+from itertools import pairwise
 from typing import NamedTuple
 
 from caretrace.protocol import gs1
-from node.formats.fhir.file_formats import as_utf8
-from node.formats.pack_tables import (
-    DATED,
-    DELIMITERS,
-    HEADER_LINES_MAX,
-    NOTHING,
-    ROUNDED,
-    RULE,
-    clean_cell,
-    column_meaning,
-)
+from caretrace.tables import SEPARATORS, NoHeaderError, Table, TableError, clean_cell, find_table, lines_of
+from caretrace.text import decode_ascii_values, has_undecoded_bytes
+from node.formats.pack_tables import DATED, NOTHING, ROUNDED, RULE, column_meaning, known_columns
 from node.formats.xlsx import WorkbookError, is_workbook, visible_sheets
 
 TEXT_CHARS_MAX = 1 << 20
 SHEET_ROWS_MAX = 20_000
 """More than a recall has lots, because rows may repeat a lot, or belong to other products."""
-_SEPARATORS = re.compile(r"[,;|\r\n]")
+_BETWEEN_LOTS = re.compile(r"[,;|\r\n]")
 _DASHES = dict.fromkeys(map(ord, "\u2010\u2011\u2012\u2013\u2212"), "-")
 _EXPIRY = re.compile(r"[0-9]{1,2}[./-]20[0-9]{2}")
 _SPREADSHEET_ERROR = re.compile(r"#\S+[!?]|#N/?[AV]|#{2,}|Err:[0-9]+")
@@ -51,7 +42,7 @@ class LotListError(Exception):
         """A long value is cut."""
         super().__init__(code)
         self.code = code
-        self.value = value[:60]
+        self.value = value[:60].encode(errors="replace").decode()
 
 
 class LotList(NamedTuple):
@@ -95,8 +86,8 @@ def _texts_by_sheet(content: bytes) -> dict[str, str]:
                 limited = sheet._replace(lines=_limit_rows(sheet.lines))
                 texts[sheet.title] = limited.text(TEXT_CHARS_MAX - sum(map(len, texts.values())))
         else:
-            texts[""] = as_utf8(content)[0].decode()
-    except (WorkbookError, ValueError) as error:
+            texts[""] = decode_ascii_values(content)
+    except WorkbookError as error:
         raise LotListError("lots.unreadable", str(error)) from None
     if any("\0" in text or text.startswith("%PDF") for text in texts.values()):
         raise LotListError("lots.unreadable")
@@ -112,14 +103,13 @@ def _limit_rows(lines: Iterator[str]) -> Iterator[str]:
 
 def _read_text(text: str, gtin: str, *, is_saved: bool) -> LotList:
     text = text.translate(_DASHES)
-    try:
-        rows = _table(text)
-    except csv.Error as error:
-        raise LotListError("lots.unreadable", str(error)) from None
-    if rows is not None:
-        return _read_table(rows, gtin)
+    if table := _table(text):
+        try:
+            return _read_table(table, gtin)
+        except TableError as error:
+            raise LotListError("lots.unreadable", str(error)) from None
     lines = [line for line in map(clean_cell, text.splitlines()) if line]
-    columns = DELIMITERS if is_saved else "\t"
+    columns = SEPARATORS if is_saved else "\t"
     if len(lines) > 1 and any(all(each in line.strip(each) for line in lines) for each in columns):
         raise LotListError("lots.no_column", lines[0])
     if lines and _is_unknown_header(lines[0]):
@@ -133,24 +123,23 @@ def _is_unknown_header(line: str) -> bool:
     return all(map(str.isalpha, words)) and "lot" in map(column_meaning, words)
 
 
-def _table(text: str) -> list[list[str]] | None:
-    """Return the rows from the header on; None if no line names a column of lots."""
-    found = []
-    for delimiter in DELIMITERS:
-        rows = ([*map(clean_cell, row)] for row in csv.reader(StringIO(text, newline=None), delimiter=delimiter))
-        for row in islice(rows, HEADER_LINES_MAX):
-            if "lot" in map(column_meaning, row):
-                found.append((len(row), [row, *rows]))
-                break
-    return max(found, key=lambda each: each[0])[1] if found else None
+def _table(text: str) -> Table | None:
+    """Return None if no line names a column of lots."""
+    try:
+        return find_table(lines_of(text), known_columns, lambda columns: "lot" in columns)
+    except NoHeaderError:
+        return None
 
 
-def _read_table(rows: list[list[str]], gtin: str) -> LotList:
-    header, *body = rows
+def _read_table(table: Table, gtin: str) -> LotList:
+    header = table.header.cells
+    # In a list, the name of the column may also stand between two groups of lots.
+    if len(header) == 1 and (above := [*filter(_may_be_lots, table.above)]):
+        raise LotListError("lots.no_column", above[0].strip())
     meanings = [*map(column_meaning, header)]
     found = LotList([], [])
     product = gtin
-    for row in body:
+    for _, row, _ in table.rows():
         if row == header or all(map(RULE.fullmatch, filter(None, row))):
             continue
         if len(header) > 1 and any(row[len(header) :]):
@@ -168,6 +157,13 @@ def _read_table(rows: list[list[str]], gtin: str) -> LotList:
     return found
 
 
+def _may_be_lots(line: str) -> bool:
+    try:
+        return any(map(str.isdigit, line)) and bool([*_lots_in(clean_cell(line), is_cell=True)])
+    except LotListError:
+        return False
+
+
 def _gtin(cell: str) -> str:
     try:
         return gs1.gtin(re.sub(r"[\s-]", "", cell).zfill(14))
@@ -181,9 +177,11 @@ def _lots_in(text: str, *, is_cell: bool) -> Iterator[str]:
         raise LotListError("lots.damaged", text)
     if _SPREADSHEET_ERROR.fullmatch(text):
         raise LotListError("lots.damaged", text)
-    for part in _SEPARATORS.split(text):
+    for part in _BETWEEN_LOTS.split(text):
         title, colon, rest = part.partition(":")
         lots = rest if colon and column_meaning(title) == "lot" else part
+        if has_undecoded_bytes(lots) and column_meaning(lots) != "lot":
+            raise LotListError("lots.unreadable", f"save it as UTF-8: {lots.strip()}")
         words = [word.strip("#.") for word in clean_cell(lots).split()]
         for word in words:
             if not word or (word.isalpha() and column_meaning(word) == "lot"):

@@ -3,16 +3,13 @@
 # ruff: noqa: RUF001 - letters of other alphabets look like Latin ones.
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from unicodedata import combining, normalize
 
-DELIMITERS = ";\t,|"
-HEADER_LINES_MAX = 30
-_INVISIBLE = "\ufeff\u200b\u200e\u200f\u2060"
-_QUOTED = re.compile(r'="([^"]*)"|"([^"]+)"|\'([0-9].*)')
-"""Matches what protects a number from a spreadsheet: ``="0042"``, ``"0042"`` and ``'0042``."""
+from caretrace.text import has_undecoded_bytes
+
 # A long number that a spreadsheet has rounded, such as 1.2E+15. Its last digits are lost.
 ROUNDED = re.compile(r"[0-9](?:[.,][0-9]+)?[eE]\+[0-9]+")
 _MONTH = "(?:Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec)"
@@ -25,14 +22,6 @@ RULE = re.compile(r"[-=+:]{3,}")
 """Matches a cell of the line that some programs draw below the column names."""
 # What people and programs write into a cell that has no value, in lower case.
 NOTHING = ("", "-", "--", "?", "n/a", "na", "nan", "nil", "none", "null")
-
-
-def clean_cell(cell: str) -> str:
-    """Return a cell without invisible characters, and without the quotes that protect it from a spreadsheet."""
-    text = cell.strip().strip(_INVISIBLE).strip()
-    quoted = _QUOTED.fullmatch(text)
-    return text if quoted is None else (quoted[1] or quoted[2] or quoted[3] or "").strip()
-
 
 _COLUMN_NAMES = {
     "serial": """
@@ -74,7 +63,8 @@ _COLUMN_NAMES = {
         Total, Totals, Grand Total, Subtotal, Sum, Summe, Gesamt, Gesamtsumme, Somme, Suma, Soma, Totale, Somma, Totaal,
         Sammanlagt, Yhteensä, Razem, Celkem, Összesen, Ukupno, Toplam, Итого, Всего, Разом, Σύνολο""",
 }
-_CODE_PAGES = ("cp1252", "cp1250", "cp1251", "cp1253", "cp1254", "cp1255", "cp1256", "cp850", "mac_roman")
+_CODE_PAGES = (*(f"cp{each}" for each in (*range(1250, 1257), 850, 852, 866, 932, 936, 949, 950)), "mac_roman")
+"""In which spreadsheets save these names. They only recognise a name by its bytes, and never decode a value."""
 
 
 def _plain_name(name: str) -> str:
@@ -89,7 +79,7 @@ _MEANINGS = {
 
 @lru_cache(maxsize=1024)  # Lots and products are the same in ten thousand rows.
 def _known_column(name: str) -> str | None:
-    for written in (name, *_in_code_pages(name)):
+    for written in _in_code_pages(name) if has_undecoded_bytes(name) else (name,):
         found = _MEANINGS.get(_plain_name(written)) or _MEANINGS.get(_plain_name(written.partition("(")[0]))
         if found is not None:
             return found
@@ -101,16 +91,19 @@ def column_meaning(name: str) -> str | None:
 
     Return None for other names.
 
-    Punctuation, accents and capitals are ignored. Text in brackets may be missing. If an old program saved the name in
-    its own code page, pass it as Latin-1, which keeps every byte.
+    Punctuation, accents and capitals are ignored. Text in brackets may be missing. The name may be in a code page, as
+    ``decode_ascii_values`` returns it.
     """
     # "GTIN-14" has two digits. Most serial numbers have more, so this skips them quickly.
     return None if sum(map(str.isdigit, name)) > 2 else _known_column(name)
 
 
+def known_columns(cells: Sequence[str]) -> list[str]:
+    """Return the meanings of a header's known columns."""
+    return [column for column in map(column_meaning, cells) if column and column != "total"]
+
+
 def _in_code_pages(name: str) -> Iterator[str]:
-    if name.isascii():
-        return
     for code_page in _CODE_PAGES:
         with suppress(UnicodeError):
-            yield name.encode("latin-1").decode(code_page)
+            yield name.encode(errors="surrogateescape").decode(code_page)

@@ -1,7 +1,8 @@
 """Parses XML from outside into an ElementTree, in any usual encoding and within fixed limits."""
 
 import re
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from html.entities import name2codepoint
 from typing import NoReturn
 from xml.etree.ElementTree import Element, TreeBuilder
@@ -16,7 +17,43 @@ _DECLARED_ENCODING = re.compile(
     rb"""\s*<\?xml[^>]{0,100}?encoding\s*=\s*["']((?:iso|win|cp|latin|koi|mac|shift|euc|gb|big5)[\w.-]{0,20})""",
     re.IGNORECASE,
 )
+_DECLARATION = re.compile(rb"""<\?xml\s[^>]{0,100}?encoding\s*=\s*["']([\w.-]{1,40})["']""")
 _ENTITY = re.compile(r"&(?!(?:amp|lt|gt|quot);)([A-Za-z0-9]{2,8});")
+
+
+class XmlError(ValueError):
+    """A document is not well-formed XML, or not safe to read."""
+
+    def __init__(self, reason: str, line: int = 0) -> None:
+        """Say what is wrong, and in which line if that is known."""
+        super().__init__(f"{reason} in line {line}" if line else reason)
+        self.reason = reason
+
+
+@contextmanager
+def xml_parser(
+    start: Callable[[str, dict[str, str]], object],
+    end: Callable[[str], object],
+    text: Callable[[str], object] | None = None,
+    *,
+    namespace_separator: str | None = None,
+) -> Iterator[expat.XMLParserType]:
+    """Set up the parser for any XML from outside. It takes text or UTF-8, whatever the document declares.
+
+    Raises:
+        XmlError: what it is given within the block is malformed, or declares entities.
+    """
+    parser = expat.ParserCreate("utf-8", namespace_separator)
+    parser.buffer_text = True
+    parser.StartElementHandler = start
+    parser.EndElementHandler = end
+    parser.CharacterDataHandler = text
+    # Attack: entities that hold each other grow without bound, and external ones read files or ask other servers.
+    parser.EntityDeclHandler = _refuse_entities
+    try:
+        yield parser
+    except expat.ExpatError as error:
+        raise XmlError(expat.ErrorString(error.code), error.lineno) from None
 
 
 def parse_xml(content: bytes) -> Element:
@@ -30,17 +67,8 @@ def parse_xml(content: bytes) -> Element:
     if tags > ELEMENTS_MAX and tags - sum(map(content.count, (b"</", b"<\0/", b"<!", b"<?"))) > ELEMENTS_MAX:
         raise ValueError(f"it has more than {ELEMENTS_MAX} elements")
     builder = TreeBuilder()
-    parser = expat.ParserCreate("utf-8", namespace_separator="}")
-    parser.buffer_text = True
-    parser.StartElementHandler = builder.start
-    parser.EndElementHandler = builder.end
-    parser.CharacterDataHandler = builder.data
-    # Attack: entities that hold each other grow without bound.
-    parser.EntityDeclHandler = _refuse_entities
-    try:
+    with xml_parser(builder.start, builder.end, builder.data, namespace_separator="}") as parser:
         parser.Parse(xml_in_utf8(content), True)
-    except expat.ExpatError as error:
-        raise ValueError(f"{expat.ErrorString(error.code)} in line {error.lineno}") from None
     return _finish_tree(builder.close())
 
 
@@ -59,7 +87,15 @@ def _finish_tree(root: Element) -> Element:
 
 
 def _refuse_entities(*_declared: object) -> NoReturn:
-    raise ValueError("it declares entities")
+    raise XmlError("it declares entities, which are not supported: replace them with their values")
+
+
+def declared_encoding(beginning: bytes) -> str:
+    """Return the code page that the XML declaration in a file's first bytes names; empty if it names none."""
+    found = _DECLARATION.search(beginning[:1000])
+    name = found[1].decode().lower() if found else ""
+    # Unicode shows itself in the bytes. Some programs declare UTF-16 or ASCII, and write UTF-8.
+    return "" if name.startswith(("utf", "ucs", "iso-10646", "ascii", "us-ascii")) else name
 
 
 def xml_in_utf8(content: bytes) -> bytes:

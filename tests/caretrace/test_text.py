@@ -4,7 +4,7 @@
 
 import pytest
 
-from caretrace.text import EncodingError, decode_ascii_values, decode_text
+from caretrace.text import EncodingError, decode_ascii_values, decode_stream, decode_text
 
 NAME = "Name\nWałęsa"
 
@@ -52,3 +52,21 @@ def test_what_does_not_fit_is_refused_with_the_cause(data, stated, cause):
 
 def test_ascii_values_are_read_whatever_their_heading_is():
     assert decode_ascii_values("Серия\nA17".encode("cp1251")).splitlines()[1] == "A17"
+
+
+@pytest.mark.parametrize("size", [4, 5, 7, 1000])
+@pytest.mark.parametrize(("encoding", "stated"), [("utf-8", ""), ("utf-16", ""), ("cp1250", "windows-1250")])
+def test_a_stream_gives_the_same_text_wherever_it_is_cut(size, encoding, stated):
+    data = "name\nŁucja Wałęsa\n".encode(encoding)
+
+    chunks = (data[at : at + size] for at in range(0, len(data), size))
+
+    assert "".join(decode_stream(chunks, stated)) == "name\nŁucja Wałęsa\n"
+
+
+@pytest.mark.parametrize(
+    ("encoding", "stated", "cause"), [("cp1250", "", "line 3 is not in UTF-8"), ("utf-8", "cp1250", "it is in UTF-8")]
+)
+def test_a_stream_that_does_not_fit_its_encoding_is_refused(encoding, stated, cause):
+    with pytest.raises(EncodingError, match=cause):
+        list(decode_stream([b"name\nAnn\n", "Wałęsa\n".encode(encoding)], stated))

@@ -28,13 +28,13 @@ from cli.import_files import (
 )
 from cli.layout import format_fields, format_table
 from cli.local_time import format_time_cell, format_zone_for_heading
-from cli.options import with_read_only_session
+from cli.options import encoding_option, with_read_only_session
 from cli.progress import Progress
 from cli.session import home_of_node, load_config_file_or_running
 from cli.summary import StatusMark, format_count
 from node.hospital.access_log.days import hospital_time_zone_name, time_zone_by_name
 from node.hospital.access_log.entries import Access, ImportedFile
-from node.hospital.access_log.formats import NOT_UTF8, AuditFileReader
+from node.hospital.access_log.formats import AuditFileReader
 from node.hospital.access_log.ingest import (
     LINES,
     OWNERS,
@@ -112,9 +112,12 @@ class _EntrySender:
 )
 @click.argument("file", type=click.Path(path_type=Path))
 @click.option("--source", metavar="NAME", help="The system that wrote it, as named in config.toml.  [the only one]")
+@encoding_option
 @click.option("--dry-run", is_flag=True, help="Show the first entries and how many are new, but store nothing.")
 @with_read_only_session
-def import_ehr_audit_log(session: Session, file: Path, source: str | None, dry_run: bool) -> CommandResult:
+def import_ehr_audit_log(
+    session: Session, file: Path, source: str | None, encoding: str, dry_run: bool
+) -> CommandResult:
     """Import an audit log of the hospital's EHR into the access log.
 
     The file may have FHIR AuditEvents (JSON, NDJSON or XML), ATNA messages, or a table (CSV or xlsx), and may be packed
@@ -125,9 +128,8 @@ def import_ehr_audit_log(session: Session, file: Path, source: str | None, dry_r
     config = load_config_file_or_running(home_of_node(session))
     name, settings = _choose_source(config, source)
     sender = _EntrySender(session=session, source=name, dry_run=dry_run)
-    report, notes, failed = _read_log(files_in(file), settings, sender)
-    guess = NOT_UTF8 in notes
-    fields = {"source": name, "dry_run": dry_run, **msgspec.to_builtins(report), "encoding_guessed": bool(guess)}
+    report, notes, failed = _read_log(files_in(file), settings, encoding, sender)
+    fields = {"source": name, "dry_run": dry_run, **msgspec.to_builtins(report), "encoding_guessed": False}
     fields |= {"shortened": len(sender.shortened), "known_lines": None if sender.failure else sender.known}
     fields["unknown_mrns"] = dict(sender.unknown_mrns) if sender.has_checked_mrns else None
     parts = [format_fields([("source", name), *_counts(report, dry_run=dry_run)])]
@@ -176,7 +178,7 @@ def format_refused_events(report: Report) -> str:
 
 
 def _read_log(
-    files: Sequence[Path], settings: LogSourceSettings, sender: _EntrySender
+    files: Sequence[Path], settings: LogSourceSettings, encoding: str, sender: _EntrySender
 ) -> tuple[Report, list[str], list[str]]:
     """Pass the accesses of some files to the node. Return the report, notes, and why files could not be read.
 
@@ -186,6 +188,7 @@ def _read_log(
     report = Report()
     notes = list[str]()
     failed = list[str]()
+    as_stated = msgspec.structs.replace(settings, encoding=encoding or settings.encoding)
     sizes = [each.stat().st_size for each in files]
     with Progress("read", "KiB") as progress:
 
@@ -199,12 +202,10 @@ def _read_log(
             # A delivery's number has 48 bits, and is never 0.
             imported = ImportedFile(int.from_bytes(key[:6]) or 1, sanitise_text(f"{file.name} {part.sheet}"))
             intake = AuditEventIngester(sender.source, counting, lambda: round(time.time() * 1000), sender.owners)
-            delivery = AuditFileReader(part.read, settings)
             try:
-                intake.ingest(delivery)
+                intake.ingest(AuditFileReader(part.read, as_stated))
             finally:
                 merge_ingest_report(report, intake.report, imported.name if len(files) > 1 else part.sheet)
-                notes.append(delivery.guess)
 
         for file, before in zip(files, accumulate(sizes, initial=0), strict=False):
             try:
@@ -212,10 +213,10 @@ def _read_log(
             except UnreadableInputError as error:
                 if len(files) == 1:
                     hint = "correct it and import it again: the events before this place are not added twice"
-                    hint *= bool(report.taken or report.repeated)
+                    hint = "; ".join(filter(None, (error.hint, hint * bool(report.taken or report.repeated))))
                     raise unreadable_file_error(file, error, hint, msgspec.to_builtins(report)) from None
                 # One stray file must not keep the later ones out of the log.
-                failed.append(f"{file.name} was not read to its end: {error}")
+                failed.append(f"{file.name} was not read to its end: {error}; {error.hint}".removesuffix("; "))
     return report, notes, failed
 
 

@@ -18,12 +18,12 @@ from caretrace.client.session import Session
 from cli.command import CliCommand, CommandResult
 from cli.commands.audit.log_import import format_entry_preview, format_refused_events
 from cli.import_files import files_in, parse_column_options, read_file_or_sheets, unreadable_file_error
-from cli.options import with_read_only_session
+from cli.options import encoding_option, with_read_only_session
 from cli.session import home_of_node
 from cli.summary import format_count
 from node.hospital.access_log.days import hospital_time_zone_name
 from node.hospital.access_log.entries import Access
-from node.hospital.access_log.formats import LOG_TITLES, AuditFileReader, read_table_fields
+from node.hospital.access_log.formats import LOG_TITLES, AuditFileReader, read_table_fields, text_lines
 from node.hospital.access_log.ingest import (
     NOT_A_DATE,
     AuditEventIngester,
@@ -50,6 +50,7 @@ _LINES_SHOWN = 5
 @click.option("--system", help="Identifier system of the MRNs.  [patient_number_system]")
 @click.option("--zone", help="The time zone of local times, such as Europe/Berlin.  [that of your other sources]")
 @click.option("--date-order", type=click.Choice(["dmy", "mdy", "ymd"]), help="How to read 01/02/2026.")
+@encoding_option
 @click.option("--write", is_flag=True, help="Add the settings to config.toml, unless an event was refused.")
 @with_read_only_session
 def suggest_log_source_settings(
@@ -60,6 +61,7 @@ def suggest_log_source_settings(
     system: str | None,
     zone: str | None,
     date_order: Literal["dmy", "mdy", "ymd"] | None,
+    encoding: str,
     write: bool,
 ) -> CommandResult:
     """Propose the settings of a new source NAME of the access log, from a FILE that it has written.
@@ -76,6 +78,7 @@ def suggest_log_source_settings(
         system=system or config.patient_number_system,
         zone=zone or hospital_time_zone_name(config.log_sources),
         date_order=date_order or "",
+        encoding=encoding,
     )
     before = home.config_file.read_bytes()
     parse_config(before + _as_toml(name, source).encode(), {})
@@ -119,7 +122,7 @@ def _columns_of(
         read_file_or_sheets(
             file,
             lambda part: headers.append(
-                read_table_fields(AuditFileReader(part.read, source).lines(), titles, ("patient", "who"))[0]
+                read_table_fields(text_lines(part.read, source.encoding), titles, ("patient", "who"))[0]
             ),
         )
     if not headers:
@@ -166,7 +169,8 @@ def _sample(file: Path, name: str, source: LogSourceSettings) -> tuple[Report, l
 def _as_toml(name: str, source: LogSourceSettings) -> str:
     """Format a log source as a TOML table. JSON strings and arrays are valid TOML."""
     written = partial(json.dumps, ensure_ascii=False)
-    lines = [f"{key} = {written(value)}" for key in ("system", "zone", "date_order") if (value := getattr(source, key))]
+    keys = ("system", "zone", "date_order", "encoding")
+    lines = [f"{key} = {written(value)}" for key in keys if (value := getattr(source, key))]
     if columns := ", ".join(f"{field} = {written(title)}" for field, title in source.columns.items()):
         lines.append(f"columns = {{ {columns} }}")
     return "\n".join(["", f"[log_sources.{name if name.isalnum() else written(name)}]", *lines, ""])

@@ -26,13 +26,13 @@ from cli.import_files import (
     unreadable_file_error,
 )
 from cli.layout import format_fields, format_table
-from cli.options import with_read_only_session
+from cli.options import encoding_option, with_read_only_session
 from cli.progress import Progress
 from cli.session import home_of_node, load_config_file_or_running
 from cli.summary import StatusMark, format_count
 from node.hospital.access_log.anomaly_rules import Employee, ListedPatient, normalise_user_id
 from node.hospital.access_log.days import hospital_time_zone_name
-from node.hospital.access_log.formats import KINDS, AuditFileReader, TableFormat, TableRow, read_table_fields
+from node.hospital.access_log.formats import KINDS, TableFormat, TableRow, read_table_fields, text_lines
 from node.hospital.access_log.ingest import (
     InvalidAuditEventError,
     TableHeaderError,
@@ -63,6 +63,7 @@ _Refusals = dict[tuple[str, str], list[Any]]
 @click.option("--source", metavar="NAME", help="Read MRNs and times like this source in config.toml.  [the only one]")
 @click.option("--system", help="Identifier system of the MRNs.  [the source's, else patient_number_system]")
 @click.option("--date-order", type=click.Choice(["dmy", "mdy"]), help="How to read 01/02/2026.  [the source's]")
+@encoding_option
 @click.option("--replace", "replaces", is_flag=True, help="Remove all earlier staff, or all earlier encounters.")
 @click.option("--dry-run", is_flag=True, help="Read the file and show its columns, but store nothing.")
 @with_read_only_session
@@ -71,7 +72,7 @@ def import_table(
 ) -> CommandResult:
     """Store a table of the hospital's staff, patients or encounters, for the list of unusual accesses.
 
-    It may be xlsx, or CSV with any separator and encoding, also packed with gzip. FILE may be a folder of such files.
+    It may be xlsx, or CSV with any separator, also packed with gzip. FILE may be a folder of such files.
     The command shows which columns it has recognised.
     A row replaces an earlier one about the same person or encounter. Exit code 1 if a row was refused.
     """
@@ -81,7 +82,7 @@ def import_table(
         )
     source = _source_of_table(load_config_file_or_running(home_of_node(session)), **chosen)
     refusals = _Refusals()
-    found, rows, guess = _read_table(files_in(file), KINDS[kind], columns, source, refusals)
+    found, rows, notes = _read_table(files_in(file), KINDS[kind], columns, source, refusals)
     if replaces and not rows:
         raise CareTraceError(
             UnreadableInputError.code, f"{file.name} has no usable row, so nothing was replaced", exit_code=Exit.USAGE
@@ -106,13 +107,13 @@ def import_table(
     )
     fields["refusals"] = [dict(zip(("count", "first", "element", "reason"), each, strict=True)) for each in listed]
     fields["shortened"] = len({*stored.shortened})
-    note = f"{guess}\n{mrn_format_mismatch_warning({*stored.shortened})}".strip()
+    note = f"{notes}\n{mrn_format_mismatch_warning({*stored.shortened})}".strip()
     sentence = f"{'Would store' if dry_run else 'Stored'} {len(rows):,} of {format_count(len(rows) + refused, 'row')}."
     return CommandResult(fields, text, note, Exit.ERROR if refused else Exit.OK).with_heading(sentence, StatusMark.GOOD)
 
 
 def _source_of_table(
-    config: Config, source: str | None, system: str | None, date_order: Literal["dmy", "mdy"] | None
+    config: Config, source: str | None, system: str | None, date_order: Literal["dmy", "mdy"] | None, encoding: str
 ) -> LogSourceSettings:
     """Return how MRNs and times are read. Encounters count by the day, so a missing zone does not matter."""
     sources = config.log_sources
@@ -126,13 +127,15 @@ def _source_of_table(
         usual = LogSourceSettings()
     system = system or usual.system or config.patient_number_system
     zone = usual.zone or hospital_time_zone_name(sources) or "UTC"
-    return replace(usual, system=system, zone=zone, date_order=date_order or usual.date_order)
+    return replace(
+        usual, system=system, zone=zone, date_order=date_order or usual.date_order, encoding=encoding or usual.encoding
+    )
 
 
 def _read_table(
     files: Sequence[Path], kind: TableFormat, columns: Sequence[str], source: LogSourceSettings, refusals: _Refusals
 ) -> tuple[dict[str, str], dict[str, TableRow], str]:
-    """Return the columns, the rows by their place, and notes on encodings, sheets and missing columns."""
+    """Return the columns, the rows by their place, and notes on sheets and missing columns."""
     named = parse_column_options(columns, kind.titles)
     titles = {field: [named[field]] if field in named else each.split(",") for field, each in kind.titles.items()}
     rows = dict[str, TableRow]()
@@ -141,8 +144,7 @@ def _read_table(
     notes = list[str]()
 
     def take(name: str, part: TableInput) -> None:
-        delivery = AuditFileReader(part.read, source)
-        found, read = read_table_fields(delivery.lines(), titles, kind.required)
+        found, read = read_table_fields(text_lines(part.read, source.encoding), titles, kind.required)
         if missing := [field for field in named if field not in found]:
             raise TableHeaderError(f"the header has no column {named[missing[0]]}")
         if not found.keys() & {*kind.one_of}:
@@ -165,7 +167,6 @@ def _read_table(
                 _refuse(refusals, where, error)
             if len(rows) > _ROWS_MAX:
                 raise UnreadableInputError(f"it has more than {_ROWS_MAX} rows", "split the file")
-        notes.append(delivery.guess)
 
     for file in files:
         try:

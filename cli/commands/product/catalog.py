@@ -19,16 +19,15 @@ from caretrace.protocol import gs1
 from cli.command import CliCommand, CommandResult
 from cli.import_files import TableInput, files_in, parse_column_options, read_file_or_sheets, unreadable_file_error
 from cli.layout import format_fields, format_table
-from cli.options import with_read_only_session
+from cli.options import encoding_option, with_read_only_session
 from cli.summary import format_count
-from node.hospital.access_log.formats import AuditFileReader, read_table_fields
+from node.hospital.access_log.formats import read_table_fields, text_lines
 from node.hospital.access_log.ingest import (
     InvalidAuditEventError,
     TableHeaderError,
     UnreadableInputError,
     sanitise_text,
 )
-from node.settings.config import LogSourceSettings
 
 PRODUCTS_MAX = 200_000
 _REFUSALS_SHOWN_MAX = 20
@@ -105,9 +104,10 @@ class RejectedRow(NamedTuple):
 class ProductTableReader:
     """Reads products from spreadsheets. A later table corrects an earlier one."""
 
-    def __init__(self, named: Mapping[str, str]) -> None:
+    def __init__(self, named: Mapping[str, str], encoding: str = "") -> None:
         """Use these titles for some columns, and the usual ones for the others."""
         self._named = named
+        self._encoding = encoding
         self._titles = {field: [named[field]] if field in named else each.split(",") for field, each in _TITLES.items()}
         self.products: dict[str, Product] = {}
         self.columns: dict[str, str] = {}
@@ -127,8 +127,7 @@ class ProductTableReader:
                 raise unreadable_file_error(file, error) from None
 
     def _read_part(self, name: str, part: TableInput) -> None:
-        delivery = AuditFileReader(part.read, LogSourceSettings())
-        columns, rows = read_table_fields(delivery.lines(), self._titles, ("gtin", "name"))
+        columns, rows = read_table_fields(text_lines(part.read, self._encoding), self._titles, ("gtin", "name"))
         if missing := [title for field, title in self._named.items() if field not in columns]:
             raise TableHeaderError(f"the header has no column {missing[0]}")
         self.columns |= columns
@@ -152,10 +151,6 @@ class ProductTableReader:
                 raise UnreadableInputError(f"it has more than {PRODUCTS_MAX} rows", "split the file")
         for gtin in disputed:
             del self.products[gtin]
-        if delivery.guess:
-            self.notes.append(
-                "the text is not UTF-8, and was read as Windows-1252; if names look wrong, save it as UTF-8"
-            )
 
 
 @click.command(
@@ -166,11 +161,12 @@ class ProductTableReader:
 )
 @click.argument("file", type=click.Path(path_type=Path))
 @click.option("--column", "columns", multiple=True, metavar="FIELD=TITLE", help="Name a column that is not recognised.")
+@encoding_option
 @click.option("--replace", "replaces", is_flag=True, help="Remove the products that the table does not have.")
 @click.option("--dry-run", is_flag=True, help="Show what would change, but store nothing.")
 @with_read_only_session
 def import_products(
-    session: Session, file: Path, columns: Sequence[str], replaces: bool, dry_run: bool
+    session: Session, file: Path, columns: Sequence[str], encoding: str, replaces: bool, dry_run: bool
 ) -> CommandResult:
     """Store the names and strengths of products, which the pharmacy's pages show.
 
@@ -178,7 +174,7 @@ def import_products(
     strength and its unit. A row replaces the earlier one with its GTIN. Only this node stores the table. The exit code
     is 1 if a row was refused.
     """
-    tables = ProductTableReader(parse_column_options(columns, _TITLES))
+    tables = ProductTableReader(parse_column_options(columns, _TITLES), encoding)
     tables.read(file)
     products = list(tables.products.values())
     refusals = tables.refusals

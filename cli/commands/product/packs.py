@@ -22,12 +22,10 @@ Example: With ``--lot A7``, a table ``serial;lot`` with the row ``100234;A7`` na
 ``1.00236E+15;A7`` refuses the whole file.
 """
 
-import csv
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from functools import update_wrapper
 from io import BytesIO
-from itertools import islice
 from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import quote
@@ -42,20 +40,13 @@ from caretrace.operations.product import BARCODE, ScannedText
 from caretrace.protocol import gs1
 from caretrace.protocol.barcodes import exact_readings, read_carrier, read_epc
 from caretrace.protocol.gs1 import Gs1Error, days_meant
+from caretrace.tables import SEPARATORS, NoHeaderError, TableError, clean_cell, find_table, lines_of
+from caretrace.text import has_undecoded_bytes
 from cli.command import CommandResult, read_text
 from cli.layout import format_fields, printable
 from cli.options import Function, NodeResolvedArgument, with_options
 from cli.times import PRINTED_EXPIRY
-from node.formats.pack_tables import (
-    DATED,
-    DELIMITERS,
-    HEADER_LINES_MAX,
-    NOTHING,
-    ROUNDED,
-    RULE,
-    clean_cell,
-    column_meaning,
-)
+from node.formats.pack_tables import DATED, NOTHING, ROUNDED, RULE, column_meaning, known_columns
 from node.hospital.supply_chain.labels import product_number
 
 # --- Options ----------------------------------------------------------------------------------------------------------
@@ -279,9 +270,8 @@ _LIST_BYTES_MAX = 16 << 20
 _EXACT_DIGITS = 15
 """A spreadsheet keeps this many digits of a number, and replaces the others by zeros."""
 _SHOWN_MAX = 40
-_SEPARATORS = "set the scanner to send the group separator (GS, FNC1, ASCII 29)"
+_SET_SCANNER = "set the scanner to send the group separator (GS, FNC1, ASCII 29)"
 
-_LINE_END = re.compile(r"\r\n|\r|\n")
 # Matches a number with zero decimals or with groups of thousands, such as ``42.00`` or ``1,234,567``.
 _FORMATTED = re.compile(r"[0-9]+[.,]0{1,2}|[0-9]{1,3}(?:[.,' \xa0\u202f][0-9]{3})+")
 _AS_TEXT = "format the column as text, enter the numbers again, and save the list"
@@ -334,11 +324,9 @@ def _lines_of(file: Path, hidden_rows: str | None, notes: list[str]) -> list[str
 
     with file.open("rb") if file.is_file() else BytesIO() as opened:
         if not is_workbook(opened):
-            return _LINE_END.split(read_text(file, _LIST_BYTES_MAX))
+            return lines_of(read_text(file, _LIST_BYTES_MAX))
         try:
-            found = [
-                (each, _LINE_END.split(each.text(_LIST_BYTES_MAX))) for each in visible_sheets(opened, notes.append)
-            ]
+            found = [(each, lines_of(each.text(_LIST_BYTES_MAX))) for each in visible_sheets(opened, notes.append)]
         except WorkbookError as error:
             raise CareTraceError("list.unreadable", f"{file.name} is not one table", hint=str(error)) from None
     chosen = [(sheet, lines) for sheet, lines in found if len(found) == 1 or _has_packs(file, lines)] or found
@@ -358,7 +346,7 @@ def _lines_of(file: Path, hidden_rows: str | None, notes: list[str]) -> list[str
             f"{sheet.describe_hidden_rows()}; hidden rows were {'skipped' if hidden_rows == 'skip' else 'read too'}"
         )
     skipped = set(sheet.hidden if hidden_rows == "skip" else ())
-    return ["" if number in skipped else line for number, line in enumerate(lines, 1)]
+    return ["\n" if number in skipped else line for number, line in enumerate(lines, 1)]
 
 
 def _has_packs(file: Path, lines: Sequence[str]) -> bool:
@@ -379,6 +367,8 @@ def _read_file(file: Path, named: Mapping[str, Any], hidden_rows: str | None) ->
     rows = [PackListRow(line, [_serial_in(file, line, text, named)]) for line, (text,) in rows]
     _refuse_numbers(file, rows)
     for line, (text,) in rows:
+        if has_undecoded_bytes(text):
+            raise _bad_line(file, line, f"{_shown(text)} is not in UTF-8", "correct it, or save the list as CSV UTF-8")
         try:
             gs1.serial(text)
         except gs1.Gs1Error as error:
@@ -424,40 +414,23 @@ def dry_run_result(fields: Mapping[str, Any]) -> CommandResult:
 
 def _table(file: Path, lines: Sequence[str]) -> list[PackListRow] | None:
     """Return the rows of a table from its header on; None if no line names a column of serial numbers."""
-    found: list[tuple[int, int, list[PackListRow]]] = []
-    for delimiter in DELIMITERS:
-        rows = _rows(lines, delimiter)
-        for row in islice(rows, HEADER_LINES_MAX):
-            meanings = [column_meaning(cell) for cell in row.cells]
-            if "serial" in meanings or "barcode" in meanings:
-                known = sum(column not in (None, "total") for column in meanings)
-                found.append((known, len(row.cells), [row, *rows]))
-                break
-    if not found:
+    try:
+        table = find_table(lines, known_columns, lambda columns: "serial" in columns or "barcode" in columns)
+        rows = [PackListRow(line, cells) for line, cells, _ in (table.header, *table.rows()) if any(cells)]
+    except NoHeaderError:
         return None
-    # The delimiter wins with which the header has the most known columns, and then the most cells.
-    table = max(found, key=lambda each: each[:2])[2]
-    above = [line.strip() for line in lines[: table[0].line - 1]]
-    if len(table[0].cells) == 1 and (title := next((line for line in above if _is_serial(line)), None)):
+    except TableError as error:
+        raise _bad_line(file, error.line, "a quotation mark is not closed", "close it, or delete it") from None
+    above = [line.strip() for line in table.above]
+    if len(table.header.cells) == 1 and (title := next((line for line in above if _is_serial(line)), None)):
         raise _bad_line(file, above.index(title) + 1, f"{title!r} is above the name of the column", "delete the line")
-    return table
-
-
-def _rows(lines: Sequence[str], delimiter: str) -> Iterator[PackListRow]:
-    # If a quotation mark is never closed, all lines below it become one cell.
-    csv.field_size_limit(_LIST_BYTES_MAX)
-    reader = csv.reader((f"{line}\n" for line in lines), delimiter=delimiter)
-    before = 0
-    for cells in reader:
-        if any(map(clean_cell, cells)):
-            yield PackListRow(before + 1, [clean_cell(cell) for cell in cells])
-        before = reader.line_num
+    return rows
 
 
 def _plain_rows(file: Path, lines: Sequence[str]) -> list[PackListRow]:
     """Return the lines of a list without a header, which has one column."""
     rows = [PackListRow(number, [text]) for number, line in enumerate(lines, start=1) if (text := clean_cell(line))]
-    for delimiter in DELIMITERS:
+    for delimiter in SEPARATORS:
         if rows and all(delimiter in text for _, (text,) in rows):
             detail = "this is a table whose first line does not name its columns"
             raise _bad_line(file, rows[0].line, detail, f"write a first line such as serial{delimiter}lot")
@@ -521,7 +494,7 @@ def _serial_in(file: Path, line: int, text: str, named: Mapping[str, Any]) -> st
         return text
     elements = found[-1]
     if "21" not in elements:
-        raise _bad_line(file, line, "the barcode has no serial number, or no separator before it", _SEPARATORS)
+        raise _bad_line(file, line, "the barcode has no serial number, or no separator before it", _SET_SCANNER)
     for ai, column in (("01", "gtin"), ("10", "lot"), ("17", "expiry")):
         if ai in elements:
             _compare(file, line, column, elements[ai], named)

@@ -23,13 +23,12 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 from xml.etree.ElementTree import Element
-from xml.parsers import expat
 from xml.sax.saxutils import quoteattr
 
 from caretrace.protocol.codes import CATEGORIES, NOT_FOR_GUARDIANS, SENSITIVITIES, labels_including
 from node.formats.fhir.elements import FIRST_DAY, R4_TYPES, URI_SYSTEM, FhirError, reject_duplicate_keys
 from node.formats.text_extraction import OLD_WORD, PDF, ZIP, starts_like_text
-from node.formats.xml_tree import local_name, parse_xml, render_text, strip_namespaces, xml_in_utf8
+from node.formats.xml_tree import local_name, parse_xml, render_text, strip_namespaces, xml_in_utf8, xml_parser
 
 # --- Resources in files -----------------------------------------------------------------------------------------------
 
@@ -220,10 +219,8 @@ class _Entries:
 
     def read(self, content: bytes) -> list[XmlBundleEntry]:
         self._data = xml_in_utf8(content)
-        self._parser = expat.ParserCreate("utf-8")
-        self._parser.StartElementHandler = self._begin
-        self._parser.EndElementHandler = self._end
-        self._parser.Parse(self._data, True)
+        with xml_parser(self._begin, self._end) as self._parser:
+            self._parser.Parse(self._data, True)
         return self._found
 
     def _is_resource(self) -> bool:

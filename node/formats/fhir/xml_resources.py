@@ -7,8 +7,8 @@ from typing import Any
 from xml.etree import ElementTree as ET
 
 from node.formats.fhir.elements import element_type
-from node.formats.fhir.file_formats import is_markup, xml_to_resource
-from node.formats.xml_tree import xml_in_utf8
+from node.formats.fhir.file_formats import is_markup
+from node.formats.xml_tree import parse_xml
 
 _FHIR = "{http://hl7.org/fhir}"
 _XHTML = "http://www.w3.org/1999/xhtml"
@@ -20,10 +20,12 @@ Json = dict[str, Any]
 
 def json_of_xml(content: bytes) -> Json | None:
     """Return FHIR in XML as JSON has it; None for any other content. Decimals keep their digits."""
-    # The first reading refuses entities and deep nesting, which the second would accept.
-    if not is_markup(content) or xml_to_resource(content) is None:
+    if not is_markup(content):
         return None
-    root = ET.fromstring(xml_in_utf8(content).decode())  # noqa: S314
+    try:
+        root = parse_xml(content)
+    except ValueError:
+        return None
     return _resource(root) if root.tag.startswith(_FHIR) else None
 
 
@@ -73,6 +75,7 @@ def _primitive(text: str, kind: str) -> Any:
 def _narrative(div: ET.Element) -> str:
     for each in div.iter():
         each.tag = _name(each)
+        each.attrib = {"{" + name if "}" in name else name: value for name, value in each.items()}
     div.tail = None
     div.set("xmlns", _XHTML)
     return ET.tostring(div, encoding="unicode")

@@ -1,18 +1,18 @@
 """Reads a hospital's table of LOINC codes for its own codes: a CSV file, or a FHIR ConceptMap."""
 
-import csv
 import json
 import logging
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from io import BytesIO
 from pathlib import Path
 from typing import Any
 
 from caretrace.clinical.codes import LOINC, canonical_code_system, normalise_code
+from caretrace.tables import NoHeaderError, TableError, find_table, lines_of
+from caretrace.text import decode_ascii_values, has_undecoded_bytes
 from node.formats.fhir.elements import values_at
-from node.formats.fhir.file_formats import as_utf8
 from node.formats.xlsx import WorkbookError, is_workbook, read_single_sheet, visible_files
 from node.hospital.research.deidentify import LocalCodes
 
@@ -20,7 +20,6 @@ log = logging.getLogger("caretrace.custody")
 
 FILE_BYTES_MAX = 16 << 20
 _SHEET_CHARS_MAX = 16 << 20
-_HEADER_ROWS_MAX = 20
 _COLUMNS = {
     "loinc": ("loinc", "loinccode", "loincnum", "loincnumber", "targetcode", "target"),
     "code": ("code", "localcode", "local", "owncode", "testcode", "sourcecode", "source"),
@@ -82,13 +81,15 @@ def parse_loinc_map(
         if is_workbook(file := BytesIO(content)):
             text = read_single_sheet(file, _SHEET_CHARS_MAX, on_hidden)
         else:
-            text = as_utf8(content)[0].decode().lstrip("\ufeff")
+            text = decode_ascii_values(content).lstrip("\ufeff")
         mappings = list(_of_concept_map(json.loads(text)) if text.lstrip().startswith("{") else _of_table(text))
-    except WorkbookError as error:
+    except (WorkbookError, TableError) as error:
         raise LoincMapError(str(error)) from None
-    except (ValueError, csv.Error, RecursionError) as error:
+    except (ValueError, RecursionError) as error:
         raise LoincMapError(f"it is neither CSV nor JSON: {error}") from None
     for place, system, code, typed in mappings:
+        if has_undecoded_bytes(system + code):
+            raise LoincMapError(f"{place}: the code is not in UTF-8; save the file as CSV UTF-8")
         loinc = normalise_code(LOINC, typed)
         if loinc is None or not code:
             raise LoincMapError(f"{place}: {typed!r} is not a valid LOINC code" if code else f"{place} has no code")
@@ -99,23 +100,19 @@ def parse_loinc_map(
     return codes
 
 
+def _places_in(header: Sequence[str]) -> dict[str, int]:
+    names = [re.sub("[^a-z]", "", each.lower()) for each in header]
+    return {key: names.index(name) for key, known in _COLUMNS.items() for name in known[::-1] if name in names}
+
+
 def _of_table(text: str) -> Iterator[_Mapping]:
-    lines = text.splitlines()
-    for number, line in enumerate(lines[:_HEADER_ROWS_MAX], 1):
-        for separator in ",;\t|":
-            names = [re.sub("[^a-z]", "", each.lower()) for each in next(csv.reader([line], delimiter=separator), [])]
-            places = {
-                key: names.index(name) for key, known in _COLUMNS.items() for name in known[::-1] if name in names
-            }
-            if {"loinc", "code"} <= places.keys():
-                yield from _rows(csv.reader(lines[number:], delimiter=separator), places, number + 1)
-                return
-    raise LoincMapError('it has no header row with the columns "code" and "loinc"')
-
-
-def _rows(rows: Iterator[list[str]], places: dict[str, int], first: int) -> Iterator[_Mapping]:
-    for number, row in enumerate(rows, first):
-        cells = {key: row[place].strip() for key, place in places.items() if place < len(row)}
+    try:
+        table = find_table(lines_of(text), _places_in, {"loinc", "code"}.issubset)
+    except NoHeaderError:
+        raise LoincMapError('it has no header row with the columns "code" and "loinc"') from None
+    places = _places_in(table.header.cells)
+    for number, row, _ in table.rows():
+        cells = {key: row[place] for key, place in places.items() if place < len(row)}
         # Tables also list the codes that have no LOINC code yet.
         if cells.get("loinc"):
             yield f"row {number}", cells.get("system", ""), cells.get("code", ""), cells["loinc"]

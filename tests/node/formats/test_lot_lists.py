@@ -107,3 +107,19 @@ def test_the_refusal_of_a_workbook_names_its_cause(rows, code, value, monkeypatc
         read_lot_file(file.getvalue(), GTIN)
 
     assert value in refusal.value.value
+
+
+@pytest.mark.parametrize(
+    ("content", "code"),
+    [
+        (b'Lot;Note\nA17;"opened\nA18;x\nA19;y\n', "lots.unreadable"),
+        (b'Lot;Note\nA17;"opened\nA18;x\nA19;"y"\n', "lots.unreadable"),
+        (b"A17\nA18\nLots\nB1\n", "lots.no_column"),
+        ("Lot\nA\u201317\n".encode("cp1252"), "lots.unreadable"),
+    ],
+)
+def test_a_file_in_which_a_lot_could_be_missed_is_refused(content, code):
+    with pytest.raises(LotListError) as raised:
+        read_lot_file(content, GTIN)
+
+    assert raised.value.code == code

@@ -16,20 +16,19 @@ Example: version 1's ``<bizStep>urn:epcglobal:cbv:bizstep:shipping</bizStep>`` b
 the offset ``+0100`` becomes ``+01:00``.
 """
 
-import codecs
-import json
 import re
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Annotated, Any, NoReturn, get_args
-from xml.parsers import expat
+from typing import Annotated, Any, get_args
 
 import msgspec
 from msgspec import Meta
 
 from caretrace.protocol.barcodes import digital_link, read_carrier
 from caretrace.protocol.gs1 import Gs1Error
+from caretrace.text import EncodingError, decode_text
+from node.formats.xml_tree import XmlError, declared_encoding, xml_parser
 from node.hospital.supply_chain.epcis.model import (
     FIELD_VOCABULARIES,
     LIST_LENGTH_MAX,
@@ -287,33 +286,16 @@ def _reason(error: Exception) -> str:
 # --- Encodings --------------------------------------------------------------------------------------------------------
 
 
-_DECLARED_ENCODING = re.compile(rb"""\s*<\?xml[^>]*?\sencoding\s*=\s*["']([A-Za-z0-9._\-]+)["']""")
-_SAFE_ENCODINGS = re.compile(
-    r"(utf-8|ascii|iso8859-\d+|cp\d+|mac-roman|koi8-r|shift_jis|euc_jp|euc_kr|gb2312|gbk|gb18030|big5)(-sig)?"
-)
-
-
 def _text_of(data: bytes) -> str:
     """Return the text of a JSON or XML document.
 
-    A byte-order mark and zero bytes show UTF-8, UTF-16 and UTF-32. XML may declare another encoding.
-
     Raises:
-        ValueError: the bytes do not match the detected or declared encoding, or it is not supported.
+        ValueError: the bytes are neither Unicode nor in the encoding that the XML declares.
     """
-    encoding: str = json.detect_encoding(data)
-    declared = _DECLARED_ENCODING.match(data) if encoding == "utf-8" else None
-    if declared and not declared[1].lower().startswith((b"utf-16", b"ucs", b"iso-10646")):
-        # Some Windows programs declare UTF-16 but save UTF-8. Then ignore the declaration.
-        encoding = declared[1].decode()
     try:
-        if declared and not _SAFE_ENCODINGS.fullmatch(codecs.lookup(encoding).name):
-            raise LookupError
-        return data.decode(encoding)
-    except LookupError:
-        raise ValueError(f"encoding {encoding[:32]}: is not supported; save the file as UTF-8") from None
-    except UnicodeDecodeError as error:
-        raise ValueError(f"byte {error.start} is not {encoding}: save the file as UTF-8") from None
+        return decode_text(data, declared_encoding(data) if data.lstrip().startswith(b"<") else "")
+    except EncodingError as error:
+        raise ValueError(f"{error}: save the file as UTF-8") from None
 
 
 # --- Older versions and common deviations -----------------------------------------------------------------------------
@@ -413,10 +395,6 @@ _NUMBERS = frozenset(["quantity", "value", "minValue", "maxValue", "meanValue", 
 _BOOLEANS = {"true": True, "1": True, "false": False, "0": False}
 
 
-class XmlError(ValueError):
-    """A document is not well-formed XML, or not safe to read. The text gives the reason."""
-
-
 class _Element:
     """An XML element, with the name that its field has in JSON."""
 
@@ -482,7 +460,7 @@ def _unwrapped(root: _Element) -> _Element:
 
 
 class _XmlReader:
-    """Builds the elements of one document with expat, the parser of Python's standard library."""
+    """Builds the elements of one document."""
 
     def __init__(self) -> None:
         self.prefixes: dict[str, str] = {"rdf": _RDF}
@@ -493,18 +471,10 @@ class _XmlReader:
 
     def read(self, text: str) -> _Element:
         """Return the outermost element."""
-        parser = expat.ParserCreate(namespace_separator=" ")
-        parser.namespace_prefixes = True
-        parser.StartElementHandler = self._begin
-        parser.EndElementHandler = self._end
-        parser.CharacterDataHandler = self._texts.append
-        # Attack: entities that hold each other grow without bound, and external ones read files or ask other servers.
-        parser.EntityDeclHandler = _refuse_entity
-        parser.StartDoctypeDeclHandler = _check_doctype
-        try:
+        with xml_parser(self._begin, self._end, self._texts.append, namespace_separator=" ") as parser:
+            parser.namespace_prefixes = True
+            parser.StartDoctypeDeclHandler = _check_doctype
             parser.Parse(text, True)
-        except expat.ExpatError as error:
-            raise XmlError(f"line {error.lineno}: {expat.ErrorString(error.code)}") from None
         return self._open[0].children[0]
 
     def _begin(self, name: str, attributes: dict[str, str]) -> None:
@@ -546,10 +516,6 @@ class _XmlReader:
             self.prefixes[free] = namespace
             self._names[namespace] = free
         return f"{self._names[namespace]}:{local}"
-
-
-def _refuse_entity(*_declared: object) -> NoReturn:
-    raise XmlError("it declares entities, which are not supported: replace them with their values")
 
 
 def _check_doctype(_name: str, system_id: str | None, public_id: str | None, _has_more: int) -> None:

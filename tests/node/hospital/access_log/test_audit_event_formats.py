@@ -261,7 +261,7 @@ def test_both_looks_at_half_past_two_are_kept_when_clocks_go_back() -> None:
 
 TABLES = {
     "a title, empty rows and a count": f"Access log, North\n\n{HEADER},,,,\n----,---\n{ROW}\n{HEADER}(1 row affected)",
-    "semicolons in Windows-1252": (HEADER + ROW).replace(",", ";").replace("\n", "\r\n").encode("cp1252"),
+    "semicolons": (HEADER + ROW).replace(",", ";").replace("\n", "\r\n"),
     "tabs in UTF-16": (HEADER + ROW).replace(",", "\t").encode("utf-16"),
     "pipes with spaces": "\ufeff" + (HEADER.lower() + ROW).replace(",", " | ").replace("\n", "\r"),
     "quotes": HEADER + '"2026-12-20 09:15:00","=""0254""", "jm","Jörg\nMüller",Chart',

@@ -15,7 +15,7 @@ TABLE = "system,code,loinc\nurn:lab,HBÄ,4548-4\nurn:lab,NEW,\n"
     [
         TABLE.encode(),
         TABLE.encode("utf-8-sig"),
-        TABLE.encode("cp1252"),
+        "Gerät,".encode("cp1252") + TABLE.replace("\nurn", "\n,urn").encode(),
         TABLE.replace(",", "\t").encode("utf-16"),
         f"Laboratory codes;;\r\n\r\n{TABLE.replace(',', ';')};;\r\n".encode(),
         '"LOINC_NUM","Name","Local Code","System"\n" 4548-4","Hb, glycated",HBÄ,urn:lab\n'.encode(),
