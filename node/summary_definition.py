@@ -181,6 +181,31 @@ LOCAL_TIME_NOTE = r"^At (\d\d:\d\d)[:\d]*; the sender gave no time zone\.$"
 REPORT_DAY_NOTE = r"^(The \w+ was reported on [0-9-]+|Reported on [0-9-]+; the sender gave no other date\.)$"
 """The notes by which conversion dates an order or its stop. They are no reason for that stop."""
 
+MODIFIERS = (
+    *("implicitRules", "focus", "isSubpotent"),
+    *("notGiven", "notDone", "notPerformed", "wasNotGiven", "wasNotTaken", "taken"),
+)
+"""Elements that may change what a resource means, and for which no summary has a rule.
+
+With ``focus``, a result is about somebody else, such as a fetus. The last six are negations of FHIR before R4.
+"""
+HARMLESS_MODIFIER_VALUES = (False, "false", "y")
+"""With these values, such an element negates nothing. ``y`` is the "yes" of ``taken``."""
+COMPARATORS = ("<", "<=", ">=", ">")
+KNOWN_INTENTS = (*PROPOSED_INTENTS, "order", "original-order", "reflex-order", "filler-order", "instance-order")
+KNOWN_STATUSES = (
+    *("active", "recurrence", "relapse", "inactive", "remission", "resolved", "completed", "finished", "on-hold"),
+    *("confirmed", "unconfirmed", "provisional", "differential", "refuted", "entered-in-error", "do-not-perform"),
+    *("planned", "in-progress", "registered", "preliminary", "partial", "final", "amended", "corrected", "appended"),
+    *("current", "superseded", "available", "unknown", *STOPPED_STATUSES, *PLANNED_STATUSES),
+)
+TYPES_WITH_KNOWN_STATUSES = (
+    *("AllergyIntolerance", "Condition", "Observation", "DiagnosticReport", "Procedure", "Immunization"),
+    *("MedicationRequest", "MedicationStatement", "MedicationDispense", "MedicationAdministration"),
+)
+"""In these, any other status or intent is an unknown modifier too."""
+MODIFIER_TEXT_MAX = 80
+
 CHART_TYPES = tuple(each.name for each in TYPES if each.copy == "expected")
 """The types that readers expect in every chart. Another type that is not copied is a gap only in a search for it."""
 EHR_SEARCHES = tuple(

@@ -5,6 +5,6 @@ file as a resource, and ``xml_resources`` converts FHIR XML. ``patient_matching`
 ``consent``, ``audit_event`` and ``search`` present the ledger as FHIR.
 
 ``privacy_choices`` reads a patient's choices from a hospital's ``consent_forms``. ``r4_conversion`` rewrites other
-versions of FHIR, and ``relevance`` ranks resources for a chart. ``mrn``, ``sections``, ``document_headers`` and
-``extensions`` are shared with the other formats.
+versions of FHIR, ``relevance`` ranks resources for a chart, and ``modifiers`` finds what may change their meaning.
+``mrn``, ``sections``, ``document_headers`` and ``extensions`` are shared with the other formats.
 """

@@ -12,7 +12,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 
 from node.formats.fhir.relevance import forbids_resuscitation
-from node.formats.summary.entries import StatedDate, SummaryEntry, SummaryRow
+from node.formats.summary.entries import RowGroup, StatedDate, SummaryEntry, SummaryRow
 from node.summary_definition import (
     ALLERGEN_AFFIXES,
     ALLERGY_CODE_PATTERN,
@@ -76,7 +76,9 @@ def is_warning(problem: SummaryEntry) -> bool:
 def set_denials_aside(rows: Sequence[SummaryRow], chart: Sequence[SummaryEntry], *, has_gap: bool) -> None:
     """Keep a section's denials from being entries while it has a gap, or another entry may contradict them."""
     standing = [row for row in rows if row.group.has_entries]
+    unclear = (row.entries[0] for row in rows if row.group is RowGroup.UNCLEAR)
     has_finding = any(_is_finding(row.entries[0]) for row in standing)
+    has_finding |= any(each.is_refuted or not _is_denial(each) for each in unclear)
     for row in (row for row in standing if _is_denial(row.entries[0])):
         if row.entries[0].kind == _ALLERGY and (has_finding or any(map(_names_allergy, chart))):
             row.set_aside("Another entry names an allergy")

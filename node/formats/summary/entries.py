@@ -188,6 +188,7 @@ class RowGroup(Enum):
     """
 
     CURRENT = ""
+    UNCLEAR = "Meaning unclear"
     ORDERED_ONCE = "Ordered once"
     PAST_STAY = "Ordered or given in hospital"
     UNKNOWN_STAY = "Of a stay or visit, date unknown"

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.extensions import DISCHARGED, LIST, OMITTED, STATUS_CHANGED
+from node.formats.fhir.modifiers import unknown_modifiers
 from node.formats.summary.entries import Json, StatedDate, SummaryEntry, name_concept
 from node.formats.summary.repeats import comparable, regimen_of
 from node.formats.summary.single_doses import due_date_of, is_single_dose
@@ -219,7 +220,7 @@ class MedicineEntry:
         has_begun = all(StatedDate.read(each, "start").first_ms <= self._now_ms for each in self._periods)
         periods = self.end.text if has_begun and len(self._periods) <= 1 else comparable(self._periods)
         names = {each.lower() for each in self.entry.texts("medicationCodeableConcept.coding.display")}
-        others = [self.is_inpatient, self.state, self.status, resource.get("modifierExtension")]
+        others = [self.is_inpatient, self.state, self.status, unknown_modifiers(resource)]
         others.append(self.entry.visit_cancellation)
         product = self.entry.objects("contained.form", "contained.ingredient")
         return (

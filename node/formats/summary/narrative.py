@@ -39,6 +39,7 @@ _NOT_CLINICAL = frozenset(
     | {"subject", "patient", "encounter", "context", "basedOn", "partOf", "result", "hasMember", "derivedFrom"}
     | {"recorder", "asserter", "author", "requester", "performer", "participant", "informationSource"}
     | {"resultsInterpreter", "serviceProvider", "location", "account", "insurance", "primarySource", "category"}
+    | {"modifierExtension"}  # A row's warning has it, at whatever depth it stands.
 )
 """They identify a record, or say who made it and where. All other elements are printed, also unknown ones."""
 _PRINTED_APART = frozenset(
@@ -207,7 +208,7 @@ def _format_dosage(element: Any) -> str:
     if not isinstance(element, dict):
         return str(element)
     parts = [_format_values(element, "text")]
-    done = {"id", "text"}
+    done = {"id", "text", "modifierExtension"}
     if "period" in element:
         times, period = (_format_span(element, name) for name in ("frequency", "period"))
         unit = _format_values(element, "periodUnit")

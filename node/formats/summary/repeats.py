@@ -15,6 +15,7 @@ from typing import Any
 
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.extensions import ALSO_SENT, CHANGED, ISOLATE
+from node.formats.fhir.modifiers import unknown_modifiers
 from node.formats.summary.entries import Json, StatedDate, SummaryEntry, SummaryRow
 from node.formats.summary.ranges import shows_deviation_of
 from node.formats.summary.reports import locate_report_lines
@@ -106,6 +107,7 @@ def _content_of(entry: SummaryEntry) -> Hashable:
     content["clinicalStatus"] = sorted(entry.texts("clinicalStatus.coding.code") - {"active"})
     content["verificationStatus"] = sorted(entry.texts("verificationStatus.coding.code") - {"confirmed"})
     content["result"] = frozenset(entry.texts("result.reference"))
+    content["modifiers"] = unknown_modifiers(entry.resource)
     content["type"] = sorted(entry.texts("type") - {"allergy"})
     loinc = [each.get("code") for each in entry.objects("code.coding") if each.get("system") == LOINC]
     if entry.extension(ISOLATE) or entry.is_susceptibility or entry.title == entry.kind:

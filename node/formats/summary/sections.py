@@ -10,6 +10,8 @@ is a piece of a document's own text, which is shown below the rows.
 * A visit's diagnosis often has no status, and may be a sepsis that is over or a diabetes that is not. So its visit
   decides. That of an ended visit goes under "Diagnoses of past stays and visits", and that of a current one into the
   problem list. If any entry of a row is current, the whole row is.
+* An entry with a modifier that no rule here reads, such as a local extension for "discontinued", is only in the text,
+  with what the modifier says.
 * A visit that is hidden from the reader counts like one that was never sent. Otherwise the summary would reveal it.
 
 Example: last year's stay had the diagnoses sepsis and diabetes, both without a status. Another hospital has the same
@@ -22,6 +24,7 @@ from typing import Literal, NamedTuple
 
 from node.formats.fhir.elements import make_codeable_concept, values_at
 from node.formats.fhir.extensions import CONTRADICTION, DISPUTED_VALUE, OMITTED, RANK
+from node.formats.fhir.modifiers import unknown_modifiers
 from node.formats.fhir.relevance import clinical_relevance_of
 from node.formats.summary.cancellations import find_results_of_cancelled_reports, with_visit_cancellations
 from node.formats.summary.conflicts import is_over, is_warning, mark_conflicts, set_denials_aside
@@ -130,6 +133,7 @@ def build_sections(
         if section is _STAY_DIAGNOSES and not rows:
             continue
         _add_custodian_warnings(rows)
+        _set_unclear_rows_apart(rows)
         is_list = section.part_of in LIST_SECTIONS and section not in (_PAST_PROBLEMS, _STAY_DIAGNOSES)
         if is_list:
             set_denials_aside(rows, entries, has_gap=any(each in incomplete for each in kinds))
@@ -148,6 +152,14 @@ def _add_custodian_warnings(rows: Sequence[SummaryRow]) -> None:
         row.warnings += [text for url, text in _CUSTODIAN_WARNINGS.items() if row.entries[0].extension(url) is not None]
 
 
+def _set_unclear_rows_apart(rows: Sequence[SummaryRow]) -> None:
+    """An unknown modifier may reverse an entry, and also the reason for which it was set aside."""
+    for row in rows:
+        if modifiers := unknown_modifiers(row.entries[0].resource):
+            row.group = RowGroup.UNCLEAR
+            row.warnings.insert(0, f"This may change its meaning: {', '.join(modifiers)}")
+
+
 def _sort_problems(chart: Sequence[SummaryEntry], now_ms: int) -> dict[_IpsSection, list[SummaryRow]]:
     encounters = [each for each in chart if each.kind == "Encounter"]
     begun = (each for each in encounters if not each.texts("status") & {"planned", "cancelled"})
@@ -158,7 +170,9 @@ def _sort_problems(chart: Sequence[SummaryEntry], now_ms: int) -> dict[_IpsSecti
         origins = {_find_origin(each, encounters, past_visits) for each in row.entries}
         # The first case that fits decides. An allergy, a pregnancy or a DNR order of an unknown or cancelled visit
         # stays in the problem list.
-        if is_over(first, now_ms):
+        if unknown_modifiers(first.resource):
+            sections[_PROBLEMS].append(row)
+        elif is_over(first, now_ms):
             sections[_PAST_PROBLEMS].append(row)
         elif "past" in origins and "current" not in origins:
             sections[_STAY_DIAGNOSES].append(row)
@@ -189,7 +203,7 @@ def _build_rows(own: Sequence[SummaryEntry], chart: Sequence[SummaryEntry], now_
     rows = arrange_reports(merge_repeats(own))
     if own[0].kind in ("AllergyIntolerance", "Condition"):
         mark_conflicts(rows, own, now_ms)
-    diagnoses = [each for each in _diagnoses_in(chart) if each.holds]
+    diagnoses = [each for each in _diagnoses_in(chart) if each.holds and not unknown_modifiers(each.resource)]
     replaced = {*find_replaced_results(own)}
     late = {*find_late_results(own, stays_in(chart))}
     of_cancelled_reports = find_results_of_cancelled_reports(own)

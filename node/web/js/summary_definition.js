@@ -42,3 +42,10 @@ export const DAYS_PER_UNIT = {"d": 1, "day": 1, "days": 1, "w": 7, "wk": 7, "wee
 export const ORDERS_NAMED_MAX = 5;
 export const VISIT_CANCELLATION_NOTES = {"cancelled": "Visit cancelled.", "deleted": "Visit deleted by the sender."};
 export const PREGNANCY_CODE_PATTERN = "^(77386006|72892002|47200007|LA15173-0|Z3[34A]|O09)";
+export const MODIFIERS = ["implicitRules", "focus", "isSubpotent", "notGiven", "notDone", "notPerformed", "wasNotGiven", "wasNotTaken", "taken"];
+export const HARMLESS_MODIFIER_VALUES = [false, "false", "y"];
+export const COMPARATORS = ["<", "<=", ">=", ">"];
+export const KNOWN_INTENTS = ["proposal", "plan", "option", "order", "original-order", "reflex-order", "filler-order", "instance-order"];
+export const KNOWN_STATUSES = ["active", "recurrence", "relapse", "inactive", "remission", "resolved", "completed", "finished", "on-hold", "confirmed", "unconfirmed", "provisional", "differential", "refuted", "entered-in-error", "do-not-perform", "planned", "in-progress", "registered", "preliminary", "partial", "final", "amended", "corrected", "appended", "current", "superseded", "available", "unknown", "stopped", "cancelled", "not-taken", "declined", "not-done", "draft", "intended", "preparation"];
+export const TYPES_WITH_KNOWN_STATUSES = ["AllergyIntolerance", "Condition", "Observation", "DiagnosticReport", "Procedure", "Immunization", "MedicationRequest", "MedicationStatement", "MedicationDispense", "MedicationAdministration"];
+export const MODIFIER_TEXT_MAX = 80;

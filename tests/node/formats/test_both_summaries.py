@@ -25,7 +25,7 @@ from node.formats.fhir.extensions import (
     SENDER_SYSTEM,
 )
 from node.formats.hl7v2.visit_events import VisitEvent
-from node.formats.summary.entries import SummaryEntry
+from node.formats.summary.entries import RowGroup, SummaryEntry
 from node.formats.summary.sections import build_sections
 from tests.support.clinical_files import hl7_message
 from tests.support.summaries import SECTION_CODES, narrative_rows, summarise_in_pages
@@ -83,7 +83,6 @@ DELIBERATE_DIFFERENCES = {
         medicine("No known medications"),
         medicine("Warfarin", status="stopped"),
     ],
-    "a client may understand a modifier that the pages do not": [medicine("Warfarin", implicitRules="urn:rules")],
     "a client may know a medicine that has no name": [medicine("")],
     "only the pages fold by age, and so must doubt a future date": [medicine("Warfarin", authoredOn="2030-01-01")],
 }
@@ -200,6 +199,22 @@ def maybe_of_cancelled_visit(random, resource):
     return mark_visit_cancelled(resource, random.choice((VisitEvent.CANCELLED, VisitEvent.DELETED)))
 
 
+DISCONTINUED = {"url": "http://example.org/stop-type", "valueCodeableConcept": {"text": "discontinued"}}
+RULED_OUT = {"url": "http://example.org/ruled-out", "valueBoolean": True}
+MODIFIERS = (
+    {"modifierExtension": [DISCONTINUED]},
+    {"modifierExtension": [RULED_OUT]},
+    {"implicitRules": "urn:rules"},
+    {"note": [{"modifierExtension": [RULED_OUT]}]},
+    {"notGiven": True},
+    {"notGiven": False},
+)
+
+
+def maybe_with_modifier(random, resource):
+    return resource | random.choice(MODIFIERS) if random.random() < 0.1 else resource
+
+
 def draw_pair(seed):
     random = Random(seed)
     kinds = [(draw_medicine, MEDICINES)] * 4 + [(draw_problem, PROBLEMS)] * 2 + [(draw_allergy, ALLERGIES)]
@@ -208,7 +223,8 @@ def draw_pair(seed):
     names = random.choice(families)
     pair = [(random.choice(("North", "South")), draw(random, random.choice(names))) for _ in range(2)]
     pair = [(hospital, maybe_of_cancelled_visit(random, resource)) for hospital, resource in pair]
-    return [*pair, ("North", random.choice(STAYS))]
+    stay = "North", random.choice(STAYS)
+    return [*((hospital, maybe_with_modifier(random, resource)) for hospital, resource in pair), stay]
 
 
 # --- What each summary says ---
@@ -262,6 +278,12 @@ def verdicts_of(section, title, hospitals, verdicts, details):
     return {(title.lower(), holder, verdict) for holder in holders for verdict in verdicts}
 
 
+def unclear_verdicts(section, hospitals, details):
+    """Of an entry with an unknown modifier, both say only what that modifier says."""
+    modifiers = re.findall(r"(?:modifierExtension|implicitRules|notGiven) \(.*?\)", details)
+    return verdicts_of(section, "unclear", hospitals, modifiers, "")
+
+
 def under_first_heading(verdicts):
     """One line may stand for a problem's entries under several headings. It then has the most current one."""
     headings = [*dict.fromkeys(HEADINGS.values())]
@@ -285,6 +307,9 @@ def verdicts_of_gateway(chart, folded):
     for name, code in ((name, code) for name, codes in SECTIONS.items() for code in codes if code in sections):
         for row in narrative_rows(sections[code]):
             title = row.title.removeprefix("Do not give or perform: ")
+            if row.heading == RowGroup.UNCLEAR.value:
+                found |= unclear_verdicts(name, row.hospitals.split(", "), row.details)
+                continue
             verdicts = [row.heading or "Of a past stay" * (code == "11535-2")]
             if name == "results":
                 verdicts += [flag for flag, text in DEVIATIONS.items() if text in row.details]
@@ -304,6 +329,10 @@ def verdicts_of_screen(screen, folded):
     found = {("stay", each) for each in (screen.get("lastStay") or {}).get("value", "").split("; ") if each}
     for name in SECTIONS:
         for line in screen.get(name, ()):
+            if unclear := unclear_verdicts(name, line["hospitals"], " ".join(line["stressed"])):
+                assert line["mark"], line
+                found |= unclear
+                continue
             is_folded = line["group"] == "cancelledVisit" and line["title"].lower() in folded
             if line["group"] not in HEADINGS or line.get("isQuiet") or is_folded:
                 continue
@@ -756,3 +785,23 @@ def test_no_known_medication_is_no_entry_beside_a_medicine():
     sections = gateway_sections(at_north(medicine("No known medications"), medicine("Warfarin")))
 
     assert sections[SECTION_CODES["medicines"]]["entry"] == [{"reference": "MedicationRequest/1"}]
+
+
+@pytest.mark.parametrize(
+    ("section", "resource", "said"),
+    [
+        ("medicines", medicine("Warfarin", modifierExtension=[DISCONTINUED]), "(stop-type: discontinued)"),
+        ("problems", problem("Embolism", clinicalStatus=coded("active"), modifierExtension=[RULED_OUT]), "(ruled-out)"),
+        ("allergies", allergy("Latex", verificationStatus=coded("excluded")), "verificationStatus (excluded)"),
+        ("medicines", medicine("Warfarin", dosageInstruction=[{"modifierExtension": [RULED_OUT]}]), "(ruled-out)"),
+    ],
+)
+def test_an_entry_with_an_unknown_modifier_is_not_current_and_says_what_the_modifier_says(section, resource, said):
+    in_gateway = gateway_sections(at_north(resource))[SECTION_CODES[section]]
+    (row,) = narrative_rows(in_gateway)
+    (line,) = screens_of([at_north(resource)])[0][section]
+
+    assert "entry" not in in_gateway
+    assert (row.heading, row.has_warning, said in row.details) == ("Meaning unclear", True, True)
+    assert line["mark"]
+    assert said in " ".join(line["stressed"])

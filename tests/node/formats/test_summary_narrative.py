@@ -24,7 +24,7 @@ DAY = {"value": 1, "unit": "day"}
             {"asNeededBoolean": True, "maxDosePerPeriod": {"numerator": DOSE, "denominator": DAY}, "text": "For pain"},
             "For pain, as needed, max dose per period 7.5 mg : 1 day",
         ),
-        ({"asNeededBoolean": False, "modifierExtension": [{"url": "urn:x"}]}, "modifier extension (see the entry)"),
+        ({"asNeededBoolean": False, "extension": [{"url": "urn:x"}]}, "extension (see the entry)"),
     ],
 )
 def test_a_structured_dosage_is_in_the_narrative(dosage, text):

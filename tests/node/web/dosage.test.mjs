@@ -104,7 +104,7 @@ test('every event and every unit of time of R4 has words of its own', async () =
 
 test('an element that is unknown, incomplete or of another kind is named, and never guessed', () => {
   const cases = [
-    [{ asNeededFor: [{ text: 'pain' }] }, 'asNeededFor'], [{ asNeededBoolean: 'yes' }, 'asNeededBoolean (yes)'], ['twice', 'dosage (twice)'],
+    [{ asNeededFor: [{ text: 'pain' }] }, 'asNeededFor (pain)'], [{ asNeededBoolean: 'yes' }, 'asNeededBoolean (yes)'], ['twice', 'dosage (twice)'],
     [repeating({ frequency: 1, period: 2 }), 'period (2)'], [repeating({ frequency: 1, periodUnit: 'wk' }), 'periodUnit (wk)'],
     [repeating({ frequency: 1, period: 1, periodUnit: 'week' }), 'periodUnit (week)'], [repeating({ offset: 30 }), 'offset (30)'],
     [repeating({ dayOfWeek: ['mon', 'Mi'] }), 'dayOfWeek (Mi)'], [repeating({ when: ['IMD'] }), 'when (IMD)'],

@@ -1,10 +1,10 @@
 // Turns the elements of a FHIR value into words, and names every element that gave none. So nothing is dropped in silence.
+import { COMPARATORS, MODIFIER_TEXT_MAX } from '../../js/summary_definition.js';
 import { number, words } from '../../words/words.js';
-import { isNumber, list, numeric, string } from './entries.js';
+import { isNumber, list, named, numeric, string } from './entries.js';
 
 /** @typedef {Record<string, any>} Fhir A resource or a part of one, as any system may have written it. */
 
-const COMPARATORS = ['<', '<=', '>=', '>'];
 const TIME_UNITS = ['s', 'min', 'h', 'd', 'wk', 'mo', 'a'];
 // A handwritten or small "U" is taken for a zero, and "µg" for "mg". So doses have these units in full.
 // The patterns match "U", "E", "IU", "I.E.", "ug" or "mcg", alone or before a slash, as in "U/h".
@@ -13,14 +13,27 @@ const WRITTEN_OUT = Object.entries({ units: /^(U|\[U\]|E)(?=$|\/)/i, internation
 /** @param {unknown} value */
 export const isComparator = (value) => COMPARATORS.includes(string(value));
 
+/** @param {any} value */
+const wordsOf = (value) => (typeof value === 'object' ? named(value) || string(value?.display) || string(value?.code) : String(value)).slice(0, MODIFIER_TEXT_MAX);
+
 /**
- * What a reader is told of an element that the page does not know. An extension is called by the end of its address.
+ * The end of an extension's address, and its value unless that is only `true`.
+ * @param {any} extension
+ */
+function extensionWords(extension) {
+  const parts = [extension, ...list(extension?.extension)].flatMap((part) => Object.entries(part ?? {}));
+  const values = parts.filter(([key, value]) => key.startsWith('value') && value !== true && value !== 'true').map(([, value]) => wordsOf(value));
+  return [string(extension?.url).split('/').at(-1), values.filter(Boolean).join(', ')].filter(Boolean).join(': ');
+}
+
+/**
+ * What a reader is told of an element that the page does not know.
  * @param {string} name
  * @param {any} value
  * @returns {string[]}
  */
 export const unknownNames = (name, value) => list(value).map((each) => {
-  const detail = /extension$/i.test(name) ? string(each?.url).split('/').at(-1) : typeof each === 'object' ? '' : String(each).slice(0, 40);
+  const detail = /extension$/i.test(name) ? extensionWords(each) : wordsOf(each);
   return detail ? `${name} (${detail})` : name;
 });
 

@@ -74,7 +74,8 @@ const changeOf = (kind, medicine, earlier = []) => ({
 function medicineChanges(stay, medicines) {
   // While records of current medicines are not open, a comparison could invent changes.
   if (medicines.some(({ lacksCurrent }) => lacksCurrent)) return [];
-  const atHome = medicines.filter(({ isInpatient, name, isDenial, resource }) => !isInpatient && name && !isDenial && !resource.doNotPerform).sort(inOrderOfAge);
+  const atHome = medicines.filter(({ isInpatient, name, isDenial, resource, modifiers }) => !isInpatient && name && !isDenial && !resource.doNotPerform && !modifiers.length)
+    .sort(inOrderOfAge);
   const before = atHome.filter((each) => wasTakenBefore(each, stay));
   const after = atHome.filter(({ hospital, state, missingFrom }) => hospital === stay.hospital && state === 'current'
     && !missingFrom.some((/** @type {Line} */ each) => each.hospital === stay.hospital));
@@ -127,7 +128,7 @@ export function reasonsOf(stay, entries, find) {
   return unique([
     ...list(reasonCode).map(named),
     ...references.filter((each) => !find(stay, each)).map((each) => string(each?.display)),
-    ...diagnoses.filter((each) => !isWithdrawn(each) && !isRefuted(each)).sort(inOrder).map(diagnosisName),
+    ...diagnoses.filter((each) => !isWithdrawn(each) && !isRefuted(each) && !each.modifiers.length).sort(inOrder).map(diagnosisName),
   ]);
 }
 

@@ -1,23 +1,14 @@
 // Finds the elements that may change the meaning of a resource, and that the pages do not understand.
-import { hasWords } from '../../words/words.js';
+import { HARMLESS_MODIFIER_VALUES, KNOWN_INTENTS, KNOWN_STATUSES, MODIFIERS, TYPES_WITH_KNOWN_STATUSES } from '../../js/summary_definition.js';
 import { isComparator, unknownNames } from './elements.js';
 import { codes, list, named, string, unique } from './entries.js';
 
 /** @typedef {import('./elements.js').Fhir} Fhir */
 
-const CLINICAL = /^(AllergyIntolerance|Condition|Medication(Request|Statement|Dispense|Administration)|Observation|DiagnosticReport|Procedure|Immunization)$/;
-const INTENTS = ['proposal', 'plan', 'option', 'order', 'original-order', 'reflex-order', 'filler-order', 'instance-order'];
-// `focus`: the result is about somebody else, such as a fetus. The last six are negations of FHIR before R4.
-const MODIFIERS = ['implicitRules', 'focus', 'isSubpotent', 'notGiven', 'notDone', 'notPerformed', 'wasNotGiven', 'wasNotTaken', 'taken'];
-// With these values, such an element negates nothing. 'y' is the "yes" of `taken`.
-/** @type {unknown[]} */
-const HARMLESS = [false, 'false', 'y'];
-
 /** @param {Fhir} resource */
 function unknownCodes(resource) {
-  const isStatus = (/** @type {string} */ code) => code === 'confirmed' || hasWords(`status.${code}`);
-  const isKnown = { status: isStatus, clinicalStatus: isStatus, verificationStatus: isStatus, intent: (/** @type {string} */ code) => INTENTS.includes(code) };
-  return Object.entries(isKnown).filter(([name, knows]) => resource[name] && !codes(resource[name]).some(knows))
+  const known = { status: KNOWN_STATUSES, clinicalStatus: KNOWN_STATUSES, verificationStatus: KNOWN_STATUSES, intent: KNOWN_INTENTS };
+  return Object.entries(known).filter(([name, its]) => resource[name] && !codes(resource[name]).some((/** @type {string} */ code) => its.includes(code)))
     .flatMap(([name]) => unknownNames(name, named(resource[name]) || resource[name]));
 }
 
@@ -43,7 +34,7 @@ function unknownInside(resource) {
  */
 export const unknownModifiers = (resource) => unique([
   ...unknownInside(resource),
-  ...MODIFIERS.filter((name) => !HARMLESS.includes(resource[name])).flatMap((name) => unknownNames(name, resource[name])),
+  ...MODIFIERS.filter((name) => !HARMLESS_MODIFIER_VALUES.includes(resource[name])).flatMap((name) => unknownNames(name, resource[name])),
   ...unknownNames('doNotPerform', list(resource.doNotPerform).filter((each) => typeof each !== 'boolean')),
-  ...CLINICAL.test(string(resource.resourceType)) ? unknownCodes(resource) : [],
+  ...TYPES_WITH_KNOWN_STATUSES.includes(string(resource.resourceType)) ? unknownCodes(resource) : [],
 ]);
