@@ -56,6 +56,7 @@ _KEYS_CURSOR = "keys of goods checked"
 _KEY_LINE = re.compile(r"key of goods ((?:[0-9a-f]{2})+)")
 _STOCK = "trade/book.db"
 _MEND = "caretrace vault verify --backup FOLDER/vault"
+_DISCARD = "; if no backup has it, the privacy officer decides: caretrace vault discard-row {}"
 
 
 class HomeIntegrityWatch:
@@ -217,7 +218,7 @@ class HomeIntegrityWatch:
                 )
             what = "row {} of the store is damaged; it held a name, a key, or a note about a patient"
             rows = self.store_watch.find_damaged_slots()
-            losses += [DataLoss(f"row {slot}", what.format(slot), _MEND) for slot in rows]
+            losses += [DataLoss(f"row {slot}", what.format(slot), _MEND + _DISCARD.format(slot)) for slot in rows]
         return losses
 
     def _find_incomplete(self) -> list[DataLoss]:

@@ -124,6 +124,7 @@ _OVERWRITTEN = "this file was overwritten; older backups need it, but the new on
 _LOST_ROW = "it was damaged at {member}, and may be a patient's objection, protection or chart hold. {advice}"
 _BEFORE_ADOPTION = "Mend it there with caretrace vault verify --backup BACKUPS/vault, and adopt a new backup"
 _BEFORE_LOSS = "Mend it with caretrace vault verify --backup BACKUPS/vault, and make a new backup"
+_STAYS_CLOSED = "What needs it is refused until the privacy officer decides: caretrace vault discard-row --help"
 _AFTER_RESTORE = (
     "The other members may not have it, so have the privacy officer check these restrictions before staff use the node"
 )
@@ -586,7 +587,8 @@ def restore_home(
         # The node's migration then makes rows of the small ones, and moves the others into subfolders.
         missing = _fill_vault(Vault(PrivateFolder(home.resolve(config.vault))), backups.vault, content, progress)
     if content.store:
-        lost = restore_store(backups, content.store, identities, place, describe_missing_rows(backups, name))
+        rows = describe_missing_rows(backups, name)
+        lost = restore_store(backups, content.store, identities, place, rows, keeps_damaged=True)
         # Release 0.5.0 must take the folder for a missing disk, even before this release has run here.
         (place.keys / MARKER).unlink(missing_ok=True)
         mount_guards(home, config)["datakeys"].claim()
@@ -603,16 +605,19 @@ def restore_home(
     return RestoredHome(config.name, content.ciphertexts - len(missing), missing | lost, months)
 
 
-def describe_missing_rows(backups: BackupFolder, name: str, advice: str = _AFTER_RESTORE) -> dict[str, str]:
+def describe_missing_rows(backups: BackupFolder, name: str, advice: str = "") -> dict[str, str]:
     """Return the rows that were damaged when a set was made, each with what to do.
 
-    The node refused whatever needed such a row. A restored store that lacks it cannot, because nothing tells its name.
+    The node refused whatever needed such a row. A restored one does too, unless an earlier release has made the set.
     """
-    why = _LOST_ROW.format(member=backups.outline(name).member, advice=advice)
+    describe = partial(_LOST_ROW.format, member=backups.outline(name).member)
     try:
-        return dict.fromkeys(backups.missing_rows(name), why)
+        rows = backups.missing_rows(name)
     except BackupError:  # A damaged list must not stop a restore.
-        return {f"a row in the unreadable list sets/{name}.rows": why}
+        return {f"a row in the unreadable list sets/{name}.rows": describe(advice=advice or _AFTER_RESTORE)}
+    if not advice:
+        advice = _STAYS_CLOSED if rows and (copy := backups.load(name).store) and copy.damaged_tags else _AFTER_RESTORE
+    return dict.fromkeys(rows, describe(advice=advice))
 
 
 def describe_unrecovered_rows(backups: BackupFolder, name: str, home: Home, config: Config) -> dict[str, str]:

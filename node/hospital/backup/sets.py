@@ -91,13 +91,17 @@ class KeyFileChunk(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
 
 
 class StoreCopyManifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The custody store in one set, and how many data keys and ciphertexts it has."""
+    """The custody store in one set, and how many data keys and ciphertexts it has.
+
+    ``damaged_tags`` has the tag of each damaged row, by its slot. With it, a restored store has that row as damaged.
+    """
 
     id: _Blob
     records: _Size
     blobs: _Size
     segments: list[RowSegment]
     keys: list[KeyFileChunk]
+    damaged_tags: dict[_Size, bytes] = {}
 
 
 class BackupSetManifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

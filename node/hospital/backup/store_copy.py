@@ -16,6 +16,9 @@ A backup continues only a set that the database has recorded, because a restored
 rows. It copies all full segments first. Only then does it lock the key file, for the last rows and the keys, so that
 erasures do not wait long. It decrypts each new row, and each old row whose piece has changed, to report damage.
 
+A damaged row may be a restriction, so it must not look absent after a restore. Its name is lost, but the set has its
+tag, and the key of the tags. The restored store keeps both, and so refuses exactly what the lost one refused.
+
 Example: Monday's set has the slots up to 20,000, and so three pieces. By Tuesday, row 100 is erased and 500 rows are
 new. Tuesday's set writes one segment, and the first and the third piece. Row 100 stays in Monday's segment, but only
 Monday's first piece can decrypt it.
@@ -140,7 +143,9 @@ def back_up_custody_store(
                 records, blobs = cache.count_records(rows.last)
             pieces = _copy_keys(files.keys, rows.last, dead, backups, recipients, known=copied, skipped=cache.skipped)
         rows.check_keys(pieces)
-    copy = StoreCopyManifest(id=random(16).hex(), records=records, blobs=blobs, segments=rows.segments, keys=pieces)
+    copy = StoreCopyManifest(
+        id=random(16).hex(), records=records, blobs=blobs, segments=rows.segments, keys=pieces, damaged_tags=rows.tags
+    )
     # A set that lacks a row is not continued, so that each backup names the row until it is mended or erased.
     if not rows.damaged:
         # Without this entry, as on a read-only disk, the next backup copies more.
@@ -172,6 +177,7 @@ class _Rows:
         self.segments: list[RowSegment] = []
         self.blobs = 0
         self.damaged: dict[str, str] = {}
+        self.tags: dict[int, bytes] = {}
         self._continued = continued
         if self._continued:
             for segment in self._continued.segments:
@@ -207,9 +213,10 @@ class _Rows:
         """Name the new rows that the index has, and that a damaged page of the table hides."""
         if self._explains_new_slots(dead):
             return
-        query = """SELECT slot FROM items AS entry INDEXED BY by_tag
+        query = """SELECT slot, CAST(tag AS BLOB) FROM items AS entry INDEXED BY by_tag
             WHERE slot > ? AND NOT EXISTS (SELECT 1 FROM items WHERE slot = entry.slot)"""
-        for (slot,) in self._files.reader.execute(query, (self._last_before,)):
+        for slot, tag in self._files.reader.execute(query, (self._last_before,)):
+            self.tags[slot] = tag
             self.damaged[f"row {slot}"] = "the store's index has it, but its table does not"
 
     def _explains_new_slots(self, dead: Iterable[int]) -> bool:
@@ -247,7 +254,9 @@ class _Rows:
             return decrypt_row(self._files.keys.key(slot), encrypted)[0]
         except RowDamagedError as error:
             # Otherwise it was just erased.
-            if self._files.reader.execute("SELECT 1 FROM items WHERE slot = ?", (slot,)).fetchall():
+            query = "SELECT CAST(tag AS BLOB) FROM items WHERE slot = ?"
+            for (tag,) in self._files.reader.execute(query, (slot,)).fetchall():
+                self.tags[slot] = tag or b""
                 self.damaged[f"row {slot}"] = str(error)
             return ""
 
@@ -264,8 +273,8 @@ def _copy_keys(
 ) -> list[KeyFileChunk]:
     encrypted_to = _join_recipients(recipients)
     blanks: dict[int, list[int]] = {}
-    # A restored store gets its own first slots.
-    for slot in (*range(FIRST_SLOT), *dead):
+    # A restored store counts its own commits.
+    for slot in (*range(1, FIRST_SLOT), *dead):
         # The piece with this slot, and the key's offset in it.
         number, paths = divmod(slot * KEY_BYTES, PIECE_BYTES)
         blanks.setdefault(number, []).append(paths)
@@ -273,7 +282,9 @@ def _copy_keys(
     end = (last + 1) * KEY_BYTES
     buffer = memoryview(bytearray(PIECE_BYTES))
     for number, begin in enumerate(range(0, end, PIECE_BYTES)):
-        if number in skipped and begin + PIECE_BYTES <= end and _is_there(backups.keys_folder, known[skipped[number]]):
+        # The first piece of an earlier release lacks the key of the tags.
+        is_unchanged = number > 0 and number in skipped and begin + PIECE_BYTES <= end
+        if is_unchanged and _is_there(backups.keys_folder, known[skipped[number]]):
             pieces.append(known[skipped[number]])
             continue
         plain = buffer[: os.preadv(keys.descriptor, [buffer[: end - begin]], begin)]
@@ -356,16 +367,20 @@ def restore_store(
     identities: Sequence[x25519.Identity],
     paths: StorePaths,
     missing_rows: Mapping[str, str] | None = None,
+    *,
+    keeps_damaged: bool = False,
 ) -> dict[str, str]:
     """Make a store from a copy, in place of what an interrupted call has left. Return the damaged files of the backup.
 
     Everything that is not damaged is restored. ``missing_rows`` were damaged when the copy was made. Those that no
-    other set has either are returned too, with their texts.
+    other set has either are returned too, with their texts. If it ``keeps_damaged``, the store has them as damaged.
 
     Raises:
         VaultFullError, VaultUnreachableError: a disk is full or failed.
     """
     bad: dict[str, str] = {}
+    damaged_tags = copy.damaged_tags if keeps_damaged else {}
+    header = new_key_file_header()
 
     def read(path: Path) -> bytes:
         data = path.read_bytes() if path.is_file() else b""
@@ -384,10 +399,17 @@ def restore_store(
                 except pyrage.DecryptError as error:
                     bad.setdefault(f"{backups.keys_folder.name}/{piece.sha256}", f"it cannot be decrypted: {error}")
                     plain = bytes(PIECE_BYTES)
+                if number == 0 and damaged_tags and any(plain[:KEY_BYTES]):
+                    header = plain[:KEY_BYTES] + header[KEY_BYTES:]
                 file.seek(number * PIECE_BYTES)
                 file.write(plain)
+            # A damaged page may have hidden the newest rows. Their slots must not be used again.
+            for slot in sorted(damaged_tags):
+                if slot * KEY_BYTES >= file.seek(0, os.SEEK_END):
+                    file.seek(slot * KEY_BYTES)
+                    file.write(random(KEY_BYTES))
             file.seek(0)
-            file.write(new_key_file_header())
+            file.write(header)
         with (
             closing(RowKeyFile(paths.key_file, writable=True)) as keys,
             closing(open_or_create_database(paths.database)) as rows,
@@ -403,8 +425,11 @@ def restore_store(
                 rows.executescript(SCHEMA.tables)
             except sqlite3.IntegrityError:
                 _drop_doubles(rows, keys, bad)
+            with rows:
+                # Those that another set has are there by now.
+                rows.executemany("INSERT OR IGNORE INTO items VALUES (?, ?, x'')", damaged_tags.items())
             # A backup that continued this set would lack the recovered rows.
-            if not (bad or missing_rows):
+            if not (bad or missing_rows or damaged_tags):
                 _record_set(rows, copy)
             bind_database_to_key_file(rows, keys)
     return bad | still_missing
@@ -442,11 +467,10 @@ def drop_restored_rows(missing_rows: Mapping[str, str], copy: StoreCopyManifest,
     # The store may have used later slots again.
     last = max((each.last for each in copy.segments), default=0)
     slots = {name: int(found[1]) for name in missing_rows if (found := re.fullmatch(r"row (\d+)", name))}
+    query = "SELECT 1 FROM items WHERE slot = ? AND length(sealed)"
     with translate_store_errors(), closing(StoreFiles(paths, writable=False)) as files:
         restored = {
-            name
-            for name, slot in slots.items()
-            if slot <= last and files.reader.execute("SELECT 1 FROM items WHERE slot = ?", (slot,)).fetchall()
+            name for name, slot in slots.items() if slot <= last and files.reader.execute(query, (slot,)).fetchall()
         }
     return {name: why for name, why in missing_rows.items() if name not in restored}
 

@@ -689,6 +689,7 @@ class PatientRegistrar:
         did = public_key_of(seed)
         if PEOPLE.get(context.state, did) is not None:
             return
+        self._data_keys.require_second_place()
         # Requests of one period sign the same bytes, so that the patient's trail does not begin with a refused call.
         nonce = sha256(did).digest()[:NONCE_BYTES]
         until_s = (context.now_s() // _PERIOD_S + 2) * _PERIOD_S

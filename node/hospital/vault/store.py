@@ -393,7 +393,7 @@ class CustodyStore:
                 # It may have been replaced, and its key overwritten, between the two reads.
                 if slot == failed:
                     check_index_entries_beside_tag(files.reader, tag)
-                    raise
+                    raise RowDamagedError(f"row {slot} of the store or its key is damaged") from None
                 failed = slot
                 continue
             if isinstance(wanted, str) and row[0] != wanted:

@@ -28,7 +28,7 @@ from node.hospital.vault.rows import (
     decrypt_row,
     row_lookup_tag,
 )
-from node.hospital.vault.store_files import StorePaths, write_store_metadata
+from node.hospital.vault.store_files import StoreFiles, StorePaths, translate_store_errors, write_store_metadata
 from storage.sqlite import is_corruption_error
 
 # --- Checking that a row is absent ------------------------------------------------------------------------------------
@@ -83,6 +83,21 @@ def find_slot(database: sqlite3.Connection, tag: bytes) -> list[tuple[int]]:
     if (None,) in found:
         raise DatabaseDamagedError("the index of the store differs from its rows")
     return found
+
+
+def discard_damaged_row(paths: StorePaths, slot: int) -> bool:
+    """Let a damaged row of a store that is not in use look absent. Return False if that slot has no damaged row."""
+    with translate_store_errors(), closing(StoreFiles(paths, writable=True)) as files:
+        assert files.writer is not None
+        for (encrypted,) in files.writer.execute("SELECT sealed FROM items WHERE slot = ?", (slot,)).fetchall():
+            try:
+                decrypt_row(files.keys.key(slot), encrypted)
+            except RowDamagedError:
+                with files.writer as database:
+                    database.execute("INSERT OR IGNORE INTO dead VALUES (?)", (slot,))
+                    database.execute("DELETE FROM items WHERE slot = ?", (slot,))
+                return True
+    return False
 
 
 # --- Filling a new database -------------------------------------------------------------------------------------------

@@ -13,12 +13,14 @@ from node.hospital.backup.backups import restore_file
 from node.hospital.backup.sets import BackupError
 from node.hospital.backup.store_copy import _Rows, back_up_custody_store, restore_store
 from node.hospital.records.store.erasure import destroy_record
+from node.hospital.vault.errors import RowDamagedError
 from node.hospital.vault.inventory import LOST_RECORDS, MISSING_RECORDS, FileInventory
 from node.hospital.vault.rows import KEY_BYTES, NAMES_KEY, encrypt_row
 from node.hospital.vault.store_repair import rebuild_database
 from node.settings.home import Home, load_config
 from storage.sqlite import FileSchema
 from tests.support.backup_home import Hospital
+from tests.support.program import caretrace
 from tests.support.store_damage import PAGE_BYTES, damage_row, flip, flip_in_index, pages_of, slot_of, store_in
 
 
@@ -185,6 +187,37 @@ def test_a_check_and_a_restore_name_the_damaged_row_that_a_backup_lacks(north: H
     (north.backups.folder / "sets" / f"{name}.rows").write_text("{")
     (unreadable,) = north.restore(name, Home(tmp_path / "third")).missing
     assert f"{name}.rows" in unreadable
+
+
+@pytest.mark.parametrize("damage", ["row", "key", "page"])
+def test_a_damaged_row_stays_damaged_through_two_restores_until_the_officer_gives_it_up(
+    north: Hospital, tmp_path: Path, damage: str
+) -> None:
+    north.store.change({"test-01": b"an objection"})
+    north.store.close()
+    place = north.store.place
+    slot = slot_of(place, "test-01")
+    if damage == "row":
+        damage_row(place, "test-01")
+    elif damage == "key":
+        flip(place.key_file, slot * KEY_BYTES)
+    else:
+        flip(place.database, pages_of(place, "items")[0] * PAGE_BYTES + 4)
+    north.restore(north.back_up().name, second := Home(tmp_path / "second"))
+    north.home = second
+
+    restored = north.restore(north.back_up(1).name, third := Home(tmp_path / "third"))
+
+    assert "privacy officer" in restored.missing[f"row {slot}"]
+    with closing(store_in(third.path)) as store:
+        store.change({"test-02": b"a name"})
+        with pytest.raises(RowDamagedError, match=f"row {slot} "):
+            store.get("test-01")
+        intact = slot_of(store.place, "test-02")
+    discard = ("vault", "discard-row", "--yes", "--home", str(third.path))
+    assert [caretrace(*discard, str(each), folder=tmp_path).returncode for each in (intact, slot)] == [2, 0]
+    with closing(store_in(third.path)) as store:
+        assert (store.get("test-01"), store.get("test-02")) == (None, b"a name")
 
 
 def test_a_restore_takes_a_damaged_row_from_an_earlier_set_but_no_erased_one(north: Hospital, tmp_path: Path) -> None:
