@@ -14,6 +14,8 @@ them only after the node has stored them. A *client* is a sender, known by the n
 * A connection may break long before the gateway notices. So its gap begins when its last bytes came.
 * A crash cannot record itself. So the gateway stores the time every ten seconds, with the cause ``crash``. An orderly
   stop changes the cause to ``restart``. The next start turns that row into a gap of all clients.
+* The spool is in no backup. A new one may replace one that was lost with its messages, so it begins with a gap from
+  time 0. The node lets that begin at each client's last delivery.
 * At a stop, the gateway half-closes each connection and reads what is still on its way. It resets a connection that the
   client keeps open, so that the client's next write fails and can be repeated.
 
@@ -201,6 +203,7 @@ class AtnaSpool:
     def mark_started(self, now_ms: int) -> None:
         """Store the time since the gateway last listened as a gap of all clients."""
         with self._lock, self._connection:
+            self._connection.execute("INSERT OR IGNORE INTO listening VALUES (0, 0, 'crash')")
             self._connection.execute(
                 "INSERT INTO gaps SELECT '', time_ms, max(time_ms, ?), cause FROM listening", (now_ms,)
             )

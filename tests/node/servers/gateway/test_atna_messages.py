@@ -145,7 +145,8 @@ def stored(spool: AtnaSpool) -> list[bytes]:
 
 
 def gaps(spool: AtnaSpool) -> list[tuple[list[str], str]]:
-    return [(each.names, each.gap.cause) for _, each in spool.gaps()]
+    """Leave out the gap with which each new spool begins."""
+    return [(each.names, each.gap.cause) for _, each in spool.gaps() if each.gap.from_ms]
 
 
 async def connected(port: Port, spool: AtnaSpool, certificate: Path) -> trio.SSLStream:
@@ -225,7 +226,7 @@ async def test_a_connection_that_breaks_is_a_gap_from_its_last_bytes(
         await port.ended.wait()
 
     assert stored(spool) == [b"first"]
-    assert [(each.names, each.gap) for _, each in spool.gaps()] == [(["emr.example"], Gap(1000, 9000, "cut"))]
+    assert [(each.names, each.gap) for _, each in spool.gaps()[1:]] == [(["emr.example"], Gap(1000, 9000, "cut"))]
 
 
 @pytest.mark.parametrize("gets_room", [True, False])
@@ -261,3 +262,19 @@ async def test_the_node_notes_a_gap_once_for_each_sender_and_for_no_other_source
 
     noted = {each.name: [(gap.from_ms, gap.cause) for gap in each.gaps] for each in north.access_log.sources()}
     assert noted == {"emr": [(1000, "restart")], "pacs": [(1000, "restart"), (5, "full")]}
+
+
+async def test_a_lost_spool_is_a_gap_from_the_last_delivery_of_each_sender_that_has_delivered(
+    nodes: dict[str, MemberNode], chain: LiveChain, provider: OpenIdProvider, spool: AtnaSpool, emr: Path
+) -> None:
+    north = nodes["north"]
+    sources = {name: LogSourceSettings(client=f"{name}.example") for name in ("emr", "pacs")}
+    services = services_of(north, chain, log_sources=sources)
+    with north.access_log._files.people as file:
+        file.execute("INSERT INTO sources (name, delivered_ms) VALUES ('emr', 1000)")
+
+    async with letting_logins_in(services, provider, north.folder), listening(north.folder, spool, [emr]):
+        await until(lambda: any(each.gaps for each in north.access_log.sources()))
+
+    noted = {each.name: [(gap.from_ms, gap.cause) for gap in each.gaps] for each in north.access_log.sources()}
+    assert noted == {"emr": [(1000, "crash")]}
