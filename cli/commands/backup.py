@@ -17,6 +17,7 @@ status says so. Otherwise it would be written to the node's own disk, and be los
 """
 
 import shlex
+import time
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -25,6 +26,7 @@ from typing import Any
 
 import click
 import msgspec
+from click.core import ParameterSource
 from pyrage.x25519 import Identity
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
@@ -105,7 +107,7 @@ def generate_backup_key(file: Path, show: bool, passphrases: CliPassphraseSource
     example="caretrace backup create /backup/north --to age1… --home /var/lib/caretrace\n"
     "caretrace backup create /backup/north --to age1… --keep 14d --json",
 )
-@click.argument("folder", metavar="FOLDER", type=FOLDER)
+@click.argument("folder", metavar="[FOLDER]", type=FOLDER, required=False)
 @click.option(
     "--to",
     "recipients",
@@ -123,7 +125,7 @@ def generate_backup_key(file: Path, show: bool, passphrases: CliPassphraseSource
 @click.option("--scheduled", is_flag=True, help="As the node does: also fail if FOLDER has lost its earlier backups.")
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
 def back_up_node(
-    folder: Path,
+    folder: Path | None,
     recipients: tuple[str, ...],
     oldest_s: int,
     make_room: bool,
@@ -134,7 +136,7 @@ def back_up_node(
     scheduled: bool,
     home: Path | None,
 ) -> CommandResult:
-    """Back up a running or stopped node.
+    """Back up a running or stopped node, by default to its backup_folder.
 
     The command adds new encrypted records to FOLDER/vault, and encrypted keys and settings to FOLDER/datakeys and
     FOLDER/sets. If the command is interrupted, run it again. If the home has a missing or damaged file, the command
@@ -151,6 +153,12 @@ def back_up_node(
     """
     place = resolve_home(home)
     config = load_config_file_or_running(place)
+    if folder is None:
+        folder = _configured_folder(place, "create")
+        require_folder = True
+        upload = upload or bool(config.backup_bucket)
+        if click.get_current_context().get_parameter_source("oldest_s") is ParameterSource.DEFAULT:
+            oldest_s = int(time.time()) - config.backup_days * 86_400
     recipients = recipients or config.backup_to
     if not recipients:
         detail = f"this requires --to, or the setting backup_to in {place.config_file}"
@@ -347,9 +355,9 @@ def list_backups(folder: Path | None, home: Path | None) -> CommandResult:
     return CommandResult(fields, table, exit_code=exit_code).listing(sets, sentence)
 
 
-def _configured_folder(home: Home) -> Path:
+def _configured_folder(home: Home, command: str = "list") -> Path:
     if not (folder := load_config_file_or_running(home).backup_folder):
-        raise usage_error(f"{home.config_file} has no backup_folder", "name the folder: caretrace backup list FOLDER")
+        raise usage_error(f"{home.config_file} has no backup_folder", f"name it: caretrace backup {command} FOLDER")
     return home.resolve(folder)
 
 

@@ -30,7 +30,9 @@ from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.versions import how_to_support
 from node.conditions import remedy_for_member, report_condition
 from node.ledger.contracts.entries import MEMBERS
+from node.ledger.contracts.members import REKEY_PAUSE_MS
 from node.ledger.contracts.protocol import version_at
+from node.ledger.views.rendering import format_time_ms
 from node.runtime.wiring import BEHIND_BLOCKS_MAX, NodeComponents, wall_ms
 from node.servers.api.server import KEYS_REPLACED
 from node.settings.home import Home
@@ -107,7 +109,9 @@ class NodeReadiness:
         # Even then the engine ``may_vote`` only after its start, in which it asks the others for its earlier votes.
         driver = self._replica.driver
         if driver.halted is not None:
-            yield self._fault("not_voting", f"it is non-voting and only follows: {driver.halted}")
+            yield self._fault(
+                "not_voting", f"it is non-voting and only follows: {driver.halted}{self._wait_for_keys()}"
+            )
         elif self._replica.is_sealed:
             epoch = self._replica.opened.ledger.validators.epoch
             text = f"it is non-voting in epoch {epoch}: a recovery that ends it lies in its home"
@@ -117,6 +121,12 @@ class NodeReadiness:
         elif self._node.validates() and driver.is_outside_view:
             text = "it has left its view, and does not vote until the others join it; its log says why"
             yield self._fault("outside_view", text)
+
+    def _wait_for_keys(self) -> str:
+        member = MEMBERS.get(self._replica.opened.ledger.state, self._name)
+        if member is None or member.rekeyed_ms is None or member.rekeyed_ms + REKEY_PAUSE_MS <= wall_ms():
+            return ""
+        return f"; it can get new keys, and vote again, from {format_time_ms(member.rekeyed_ms + REKEY_PAUSE_MS)}"
 
     def _lag_faults(self) -> Iterator[NodeCondition]:
         if (progress := self._replica.state_fetch.progress) is not None:

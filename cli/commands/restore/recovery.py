@@ -5,6 +5,9 @@ It runs the commands that an operator would type, so each step has the same chec
 1. With the backup's keys, until it has caught up and ``members rekey`` has replaced them. A repeated command skips this
    if the home's node key is no longer the one in ``recovering.json``.
 2. With the new keys, for ``vault verify --fetch`` and for the list of losses.
+
+The ledger refuses new keys within 24 hours of the last ones. The node then keeps the backup's keys, and serves without
+voting. The command ends with a backup, because no earlier one has the new keys.
 """
 
 import math
@@ -23,7 +26,7 @@ import click
 import msgspec
 
 from caretrace.answers.ledger import VaultReport
-from caretrace.answers.status import LOSSES, Status
+from caretrace.answers.status import LOSSES, NodeCondition, Status
 from caretrace.answers.worklist import Worklist
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json, NodeClient, convert_response, response_field
@@ -48,6 +51,7 @@ from cli.preflight import (
     warn_or_refuse_on_risks,
 )
 from cli.running import last_node_failure
+from node.hospital.backup.sets import finished_restore_file
 from node.settings.home import Home, load_config
 
 REACH_S = 120.0
@@ -76,10 +80,15 @@ class RestoreProgress(msgspec.Struct, frozen=True):
 
 
 class RecordRecoveryResult(NamedTuple):
-    """The records that other members had, and what is lost: a name, and the reason or the advice."""
+    """The records that other members had, and what is lost: a name, and the reason or the advice.
+
+    ``not_voting`` says when a node without new keys can get them. ``no_backup`` says why the last step has made none.
+    """
 
     fetched: list[str]
     lost: dict[str, str]
+    not_voting: NodeCondition | None
+    no_backup: str
 
 
 def load_restore_progress(home: Home) -> RestoreProgress | None:
@@ -138,8 +147,8 @@ def recover_restored_node(
     Raises:
         CareTraceError: a step has failed. The same command continues with that step.
     """
+    config = load_config(home, os.environ)
     if load_key_file(home.key_file).public["node"].hex() == progress.node_key:
-        config = load_config(home, os.environ)
         # Ask before the copy starts, because it would take the original's connections.
         if address := find_running_node_with_same_key(config, bytes.fromhex(progress.node_key)):
             warn_or_refuse_on_risks([rekey_while_running_risk(config.name, f"it answers at {address}")], force=force)
@@ -147,7 +156,12 @@ def recover_restored_node(
         with _running(home, node_passphrase, _CaseWatch(home, node_passphrase), must_be_alone=not force):
             _say("The organisation appoints new keys.")
             secrets = {"--node-passphrase-file": node_passphrase, "--organisation-passphrase-file": key_passphrase}
-            _run(home, ("members", "rekey", "--key", str(key.resolve()), *["--force"] * force), secrets)
+            try:
+                _run(home, ("members", "rekey", "--key", str(key.resolve()), *["--force"] * force), secrets)
+            except CareTraceError as error:
+                if error.code != "member.keys_too_soon":
+                    raise
+                write_private(finished_restore_file(home), b"", replace=True)
     _say("The node checks its records, and fetches those that other members have.")
     with _running(home, node_passphrase) as node:
         report = _run(home, ("vault", "verify", "--fetch"), {})
@@ -160,8 +174,20 @@ def recover_restored_node(
         # Missing records and lost MRNs are already listed one by one.
         if alert.kind in {*LOSSES, "closed_in_doubt"} - {"records_missing", "mrns_lost"}:
             lost[alert.what] = alert.do
+    no_backup = _back_up(home) if config.backup_folder else "the node has no backup_folder"
     end_restore_progress(home, progress)
-    return RecordRecoveryResult(checked.restored, progress.missing | lost)
+    not_voting = next((each for each in status.conditions or () if each.code == "not_voting"), None)
+    return RecordRecoveryResult(checked.restored, progress.missing | lost, not_voting, no_backup)
+
+
+def _back_up(home: Home) -> str:
+    """Make a backup, and return why that has failed. The restore has succeeded all the same."""
+    _say("The node makes a backup.")
+    try:
+        _run(home, ("backup", "create", "--only", "records"), {})
+    except CareTraceError as error:
+        return error.message
+    return ""
 
 
 def _lost_mrns(node: NodeClient) -> dict[str, str]:

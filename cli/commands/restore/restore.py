@@ -40,6 +40,7 @@ from node.hospital.access_log.restore_time import write_restore_time
 from node.hospital.backup.backups import RestoredHome, describe_missing_rows, describe_unrecovered_rows, restore_file
 from node.hospital.backup.backups import restore_home as restore_set
 from node.hospital.backup.encryption import load_backup_key
+from node.hospital.backup.later_keys import take_later_keys
 from node.hospital.backup.lost_sets import find_lost_sets
 from node.hospital.backup.sets import (
     OWN_LOG,
@@ -206,9 +207,13 @@ def _start_command(home: Home) -> str:
     )
 
 
-def _restore_home(backups: BackupFolder, name: str, identities: Sequence[Identity], home: Home) -> RestoredHome:
+def _restore_home(
+    backups: BackupFolder, name: str, identities: Sequence[Identity], home: Home, *, takes_later_keys: bool = True
+) -> RestoredHome:
     with Progress("restored", "records") as progress:
         restored = restore_set(backups, name, identities, home, progress.tell)
+    if takes_later_keys and (newer := take_later_keys(backups, name, identities, home)):
+        print_status(f"note: the node's keys have changed since that backup, and come from {newer}")
     # The marker stays until the node has checked all its records.
     write_private(restore_marker_file(home), f"{name}\n".encode(), replace=True)
     write_restore_time(home.access_log_folder, int(time.time() * 1000))
@@ -233,7 +238,7 @@ def _restore_with_ledger(
         begun = recovery.load_restore_progress(home)
         sentence = "The home exists, so only missing blocks were added."
     else:
-        restored = _restore_home(backups, name, identities, home)
+        restored = _restore_home(backups, name, identities, home, takes_later_keys=False)
         begun = recovery.create_restore_progress(home, name, restored.blobs, restored.missing | restored.missing_files)
         sentence = "The home is restored."
     with kept_for_service(home):
@@ -292,18 +297,24 @@ def _recover(
     member = load_config(home, os.environ).name
     of_node = of_node if of_node.file else find_stored_passphrase(home) or of_node
     own = recovery.ask_key_passphrase([home.key_file, *home.retired_key_files], f"the node {member}", of_node)
-    fetched, lost = recovery.recover_restored_node(home, begun, own, cold, cold_passphrase, force=force)
+    fetched, lost, not_voting, no_backup = recovery.recover_restored_node(
+        home, begun, own, cold, cold_passphrase, force=force
+    )
     start = _start_command(home)
     fields = {"backup": begun.backup, "member": member, "home": str(home.path), "ciphertexts": begun.ciphertexts}
-    words = (
-        f"{_describe_unlisted_losses(begun.backup)}\n"
-        f"The node has new keys, and is stopped. Start it, and make a backup: {start}"
-    )
+    lines = [_describe_unlisted_losses(begun.backup), f"The node is stopped. Start it: {start}"]
+    next_steps = {"start": start}
+    if not_voting:
+        next_steps["rekey"] = f"caretrace members rekey --key {shlex.quote(str(cold))} {format_home_option(home.path)}"
+        lines.append(f"It serves its records, but {not_voting.text}.\nThen: {next_steps['rekey']}")
+    if no_backup:
+        lines.append(f"Then make a backup, because this command could not: {no_backup}")
+    words = "\n".join(lines)
     if any(each.startswith(IdKind.RECORD.prefix) for each in lost):
         words = f"{SEND_AGAIN}\n{words}"
     return build_damage_report(
-        "The node is restored, with new keys.",
-        fields | {"fetched": len(fetched), "next": {"start": start}},
+        "The node is restored, and does not vote yet." if not_voting else "The node is restored, with new keys.",
+        fields | {"fetched": len(fetched), "next": next_steps},
         lost,
         words,
     )

@@ -6,5 +6,6 @@ store, ``shared_files`` the logs, and ``archive`` the rest. The last two use ``s
 ``retention`` chooses the sets to remove, and ``damage`` checks single files. ``chunk_cache`` spares
 ``store_copy`` the keys that have not changed. ``acceptance`` keeps backups out of an empty mount point, and
 ``ledger`` archives the blocks. ``lost_sets`` finds sets whose description is gone.
-``second_place`` decides whether a node may take patient data without backups.
+``later_keys`` lets an older set meet the members. ``second_place`` decides whether a node may take patient data
+without backups.
 """

@@ -6,6 +6,7 @@ import re
 import shutil
 import tarfile
 from collections.abc import Callable, Iterator, Sequence
+from fnmatch import fnmatchcase
 from io import BytesIO
 from pathlib import Path
 from typing import IO
@@ -207,7 +208,7 @@ def _read_archive(file: IO[bytes], paths_for: PathsFor, only: str) -> tuple[byte
                     name, chunks = f"keys/{month[1]}.db", [month[0]]
                 elif name != entry.name:
                     chunks = parse_chunk_list(source.read(_LIST_BYTES_MAX), entry.name)
-                if only not in ("", name):
+                if only and not fnmatchcase(name, only):
                     continue
                 if chunks:
                     shared[name] = chunks, place(name)

@@ -462,5 +462,10 @@ def restore_marker_file(home: Home) -> Path:
     return home.path / "restored"
 
 
+def finished_restore_file(home: Home) -> Path:
+    """Return the file that says that a restored node is the only one, although it cannot get new keys yet."""
+    return home.path / "restore.finished"
+
+
 def _status_file(home: Home) -> Path:
     return home.path / "backup.json"
