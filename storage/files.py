@@ -22,6 +22,8 @@ import shutil
 from dataclasses import dataclass
 from pathlib import Path
 
+from caretrace.keys.private_file import sync_folder as sync_folder  # noqa: PLC0414
+
 LEDGER_FOLDER = "ledger"
 QUARANTINES_MAX = 4
 """If a disk damages one ledger after another, fetching a new one does not help.
@@ -177,15 +179,6 @@ def _read(path: Path) -> str:
 
 # --- Names that survive a crash ---------------------------------------------------------------------------------------
 # A new name is only on the disk after a sync of its folder.
-
-
-def sync_folder(folder: Path) -> None:
-    """Sync the names in a folder."""
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def make_folder(folder: Path, mode: int = 0o700) -> None:

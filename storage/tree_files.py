@@ -22,9 +22,9 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 
+from caretrace.keys.private_file import sync_folder
 from caretrace.merkle.list_tree import HASH_BYTES, digest
 from caretrace.merkle.state_tree import FANOUT, NODE_BYTES, NODE_PREFIX
-from storage.files import sync_folder
 
 # --- The inner nodes --------------------------------------------------------------------------------------------------
 # Keys are hashes, so the tree fills level by level. Each node therefore has a fixed place, as in a binary heap: reading

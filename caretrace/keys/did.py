@@ -6,8 +6,8 @@ stays the same when its person's keys are replaced: the ledger says which keys a
 
 from functools import lru_cache
 
-_ALPHABET = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
-_DIGITS = {character: value for value, character in enumerate(_ALPHABET)}
+from base58 import b58decode, b58encode
+
 _PREFIX = "did:key:z"
 _ED25519 = b"\xed\x01"
 _KEY_BYTES = 32
@@ -20,36 +20,11 @@ class DidError(ValueError):
     code = "did.malformed"
 
 
-def base58_encode(data: bytes) -> str:
-    """Write bytes in base58btc; each leading zero byte is a leading ``1``."""
-    number = int.from_bytes(data, "big")
-    digits = ""
-    while number:
-        number, digit = divmod(number, 58)
-        digits = _ALPHABET[digit] + digits
-    return "1" * (len(data) - len(data.lstrip(b"\x00"))) + digits
-
-
-def base58_decode(text: str) -> bytes:
-    """Read base58btc; limit the length before, since the work grows with its square.
-
-    Raises:
-        DidError: a character that base58btc does not have.
-    """
-    number = 0
-    for character in text:
-        if character not in _DIGITS:
-            raise DidError("the text has a character that is not valid in base58btc")
-        number = number * 58 + _DIGITS[character]
-    zeros = len(text) - len(text.lstrip("1"))
-    return bytes(zeros) + number.to_bytes((number.bit_length() + 7) // 8, "big")
-
-
 @lru_cache(maxsize=1024)
 def encode_did(key: bytes) -> str:
     """Return the DID of a raw Ed25519 public key."""
     assert len(key) == _KEY_BYTES, "a DID names an Ed25519 key of 32 bytes"
-    return _PREFIX + base58_encode(_ED25519 + key)
+    return _PREFIX + b58encode(_ED25519 + key).decode()
 
 
 def parse_did(text: str) -> bytes:
@@ -60,8 +35,10 @@ def parse_did(text: str) -> bytes:
     """
     if not text.startswith(_PREFIX) or len(text) > _TEXT_LENGTH_MAX:
         raise DidError("a DID here begins with did:key:z and names an Ed25519 key")
-    raw = base58_decode(text.removeprefix(_PREFIX))
-    key = raw.removeprefix(_ED25519)
+    try:
+        key = b58decode(text.removeprefix(_PREFIX)).removeprefix(_ED25519)
+    except ValueError:
+        raise DidError("the text has a character that is not valid in base58btc") from None
     if len(key) != _KEY_BYTES or encode_did(key) != text:
         raise DidError("not the did:key of an Ed25519 key")
     return key

@@ -1,4 +1,4 @@
-"""Reads and writes the data on a pack: GS1 barcodes, Digital Links and EPC URIs, also as scanners distort them.
+"""Reads and writes GS1 barcodes and Digital Links, also as scanners distort them, and reads EPC URIs.
 
 GS1 data is a list of *elements*. Each has an application identifier (AI) and a value. On a pack, 01 is the product
 number (GTIN), 10 the lot, 17 the expiry and 21 the serial number. Every form is read into the same ``Elements``, so
@@ -197,7 +197,6 @@ def _escaped(value: str) -> str:
 
 _URI = re.compile(r"urn:epc:(id|class|idpat):([a-z]{3,5}):([!-~]{1,90})")
 _MUST_BE_ESCAPED = re.compile(r"[\"&/<>?]")
-_PLAIN = "!'()*+,-.:;=_"
 
 
 @dataclass(frozen=True, slots=True)
@@ -261,35 +260,6 @@ def read_epc(uri: str) -> Elements:
     return _checked_elements([(scheme.ai, value), (scheme.qualifier, last)])
 
 
-def write_epc(elements: Elements, prefix_length: int) -> str:
-    """Write a unit, a lot, a kind of product, a logistic unit, a place or a party as an EPC URI.
-
-    ``prefix_length`` is the length of the company's prefix. The URI of a unit does not contain its lot and expiry.
-
-    Raises:
-        Gs1Error: the elements are none of these, or the prefix length is not possible.
-    """
-    if not gs1.PREFIX_LENGTH_MIN <= prefix_length <= gs1.PREFIX_LENGTH_MAX:
-        raise Gs1Error("company prefix", f"takes {gs1.PREFIX_LENGTH_MIN} to {gs1.PREFIX_LENGTH_MAX} digits")
-    gtin = elements.get("01")
-    container = elements.get("00")
-    place = elements.get("414")
-    party = elements.get("417")
-    if gtin:
-        item = _split(gtin[1:13], prefix_length, gtin[0])
-        if "21" in elements:
-            return f"urn:epc:id:sgtin:{item}.{_escaped_in_epc(elements['21'])}"
-        lot = elements.get("10")
-        return f"urn:epc:class:lgtin:{item}.{_escaped_in_epc(lot)}" if lot else f"urn:epc:idpat:sgtin:{item}.*"
-    if container:
-        return f"urn:epc:id:sscc:{_split(container[1:17], prefix_length, container[0])}"
-    if place:
-        return f"urn:epc:id:sgln:{_split(place[:12], prefix_length)}.{_escaped_in_epc(elements.get('254', '0'))}"
-    if party:
-        return f"urn:epc:id:pgln:{_split(party[:12], prefix_length)}"
-    raise Gs1Error("EPC", "takes a GTIN, an SSCC or a GLN")
-
-
 @lru_cache(maxsize=1024)  # A document names one kind of product ten thousand times.
 def _key(scheme: _Scheme, prefix: str, reference: str) -> str:
     if not scheme.digits:
@@ -300,18 +270,10 @@ def _key(scheme: _Scheme, prefix: str, reference: str) -> str:
     return scheme.filler + digits + gs1.check_digit(digits)
 
 
-def _split(digits: str, prefix_length: int, indicator: str = "") -> str:
-    return f"{digits[:prefix_length]}.{indicator}{digits[prefix_length:]}"
-
-
 def _unescaped(text: str) -> str:
     if _MUST_BE_ESCAPED.search(text):
         raise Gs1Error("EPC", "special characters in it must be percent-encoded")
     return unquote(text)
-
-
-def _escaped_in_epc(text: str) -> str:
-    return quote(text, safe=_PLAIN)
 
 
 # --- Scanned text -----------------------------------------------------------------------------------------------------

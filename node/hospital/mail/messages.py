@@ -32,7 +32,7 @@ from time import monotonic
 from typing import Literal, NamedTuple, get_args
 
 from caretrace.keys.certificates import CertificateError, read_certificates
-from caretrace.keys.private_file import PrivateFileError, read_private
+from caretrace.keys.private_file import PrivateFileError, read_private, write_private
 from caretrace.keys.tls_client import create_client_context
 from caretrace.operations.mail import Language
 from node.settings.config import MailSettings, parse_host_port
@@ -414,9 +414,8 @@ class SmtpMailSender:
     def _write(self, message: OutgoingMail) -> None:
         folder = self._home.test_mail_folder
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        part = folder / f"{message.id}.part"
-        part.write_bytes(_encode(Address("CareTrace", "caretrace", "testnet.invalid"), message))
-        part.rename(part.with_suffix(".eml"))
+        content = _encode(Address("CareTrace", "caretrace", "testnet.invalid"), message)
+        write_private(folder / f"{message.id}.eml", content, replace=True, is_durable=False)
 
 
 def _authenticate(server: smtplib.SMTP, user: str, password: str) -> None:

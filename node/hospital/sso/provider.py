@@ -42,6 +42,7 @@ from node.hospital.sso.tokens import (
     parse_jwks,
     sanitise_claim_text,
 )
+from node.hospital.vault.lru_cache import BoundedCache
 from node.settings.config import GatewaySettings, is_https_or_loopback
 from node.settings.home import Home
 
@@ -286,7 +287,7 @@ class ProviderMetadataCache:
         # A provider that hangs must not occupy the threads that use the disks.
         self._threads = trio.CapacityLimiter(1)
         self._userinfo_threads = trio.CapacityLimiter(8)
-        self._userinfos: dict[str, bytes] = {}
+        self._userinfos = BoundedCache[str, bytes](USERINFOS_REMEMBERED)
 
     async def check(self, credential: LoginCredential) -> VerifiedUserLogin:
         """Return the login that an access token proves, or an ID token of the pages.
@@ -307,9 +308,7 @@ class ProviderMetadataCache:
             userinfo = await trio.to_thread.run_sync(fetch_userinfo, known, credential, limiter=self._userinfo_threads)
         login = verify_login_credential(credential, known, self._rules, self._wall_s(), userinfo)
         if userinfo:
-            self._userinfos[credential.token] = userinfo
-        if len(self._userinfos) > USERINFOS_REMEMBERED:
-            del self._userinfos[next(iter(self._userinfos))]
+            self._userinfos.put(credential.token, userinfo)
         return login
 
     async def _check_token(self, credential: LoginCredential) -> VerifiedUserLogin:

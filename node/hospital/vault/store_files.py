@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
 
-from caretrace.keys.private_file import write_private
+from caretrace.keys.private_file import sync_folder, write_private
 from node.hospital.vault.errors import (
     DatabaseDamagedError,
     RowDamagedError,
@@ -49,7 +49,7 @@ from node.hospital.vault.rows import (
 )
 from node.settings.config import Config
 from node.settings.home import Home
-from storage.files import make_folder, sync_folder
+from storage.files import make_folder
 from storage.sqlite import is_corruption_error
 
 STORE = "store"

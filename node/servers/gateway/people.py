@@ -44,6 +44,7 @@ from node.formats.fhir.patient_matching import (
     strip_patient_to_demographics,
 )
 from node.hospital.sso.schemas import DEMOGRAPHICS, DemographicsRequest, PatientDemographics
+from node.hospital.vault.lru_cache import BoundedCache
 from node.servers.api.responses import ProblemError
 from node.servers.gateway.requests import (
     FhirRequest,
@@ -154,7 +155,7 @@ class PatientReferenceCache:
     """Caches the patients that single resources refer to, so that a POST takes one request to the node."""
 
     def __init__(self) -> None:
-        self._patients: dict[bytes, LocalPatient] = {}
+        self._patients = BoundedCache[bytes, LocalPatient](_REMEMBERED_MAX)
 
     async def call_with_patient(
         self, request: FhirRequest, reference: Any, store: Callable[[LocalPatient], Awaitable[T]]
@@ -175,14 +176,12 @@ class PatientReferenceCache:
         return await store(current)
 
     async def _look_up(self, request: FhirRequest, reference: Any, key: bytes) -> LocalPatient:
-        self._patients.pop(key, None)
+        self._patients.pop(key)
         found = await resolve_patient(request, reference)
         # With both, the result also depends on other patients' MRNs, which the node does not check again.
         has_both = "reference" in reference and "identifier" in reference
         if found.named_by and not has_both:
-            self._patients[key] = found
-            if len(self._patients) > _REMEMBERED_MAX:
-                del self._patients[next(iter(self._patients))]
+            self._patients.put(key, found)
         return found
 
 

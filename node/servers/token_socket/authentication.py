@@ -33,6 +33,7 @@ from node.hospital.sso.users import (
     UserEnrolmentService,
     explain_missing_role,
 )
+from node.hospital.vault.lru_cache import BoundedCache
 from node.ledger.views.disclosure import StateWithDisclosurePermits
 from node.ledger.views.trail import LedgerViewer
 from node.servers.api.authentication import NodeAuthenticator, operator_only_error
@@ -68,7 +69,7 @@ class TokenAuthenticator(NodeAuthenticator):
         self._authentication = authentication
         self._people = people
         self._staff_roles = staff_roles
-        self._logins: dict[object, None] = {}
+        self._logins = BoundedCache[object, bool](LOGINS_REMEMBERED)
 
     @asynccontextmanager
     @override
@@ -106,11 +107,9 @@ class TokenAuthenticator(NodeAuthenticator):
     def _log_if_new(self, login: VerifiedUserLogin, request: Request) -> None:
         """Log a login once. Its renewed tokens have the same ``auth_time``."""
         key = login.issuer, login.subject, login.client, login.logged_in_s or login.token_id
-        if key not in self._logins:
-            self._logins[key] = None
+        if not self._logins.get(key):
+            self._logins.put(key, True)
             self.events.write("login", request.scope, role=login.role)
-            if len(self._logins) > LOGINS_REMEMBERED:
-                del self._logins[next(iter(self._logins))]
 
     async def _require_permitted(
         self, route: Route | None, request: Request, login: VerifiedUserLogin | ServiceClientLogin

@@ -5,8 +5,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from caretrace.keys.did import DidError, base58_decode, base58_encode, encode_did, parse_did
+from caretrace.keys.did import DidError, encode_did, parse_did
 from caretrace.protocol.signatures import public_key_of
+from tests.vectors.vector_primitives import base58
 
 PUBLISHED_VECTORS = Path(__file__).parents[4] / "shared" / "data" / "vectors" / "ed25519-x25519.json"
 
@@ -39,26 +40,6 @@ def test_the_published_vectors_hold() -> None:
     assert made == set(vectors)
 
 
-@pytest.mark.parametrize(
-    ("data", "text"),
-    [
-        (b"", ""),
-        (b"\x00", "1"),
-        (b"\x00\x00\x01", "112"),
-        (b"Hello World!", "2NEpo7TZRRrLZSi2U"),
-        (bytes.fromhex("0000287fb4cd"), "11233QC4"),
-    ],
-)
-def test_base58_is_that_of_the_internet_draft(data: bytes, text: str) -> None:
-    assert base58_encode(data) == text
-    assert base58_decode(text) == data
-
-
-@given(st.binary(max_size=64))
-def test_base58_gives_back_what_it_was_given(data: bytes) -> None:
-    assert base58_decode(base58_encode(data)) == data
-
-
 @given(st.binary(min_size=32, max_size=32))
 def test_every_key_comes_back_from_its_did(key: bytes) -> None:
     assert parse_did(encode_did(key)) == key
@@ -82,10 +63,10 @@ GOOD = VECTORS[0]
         GOOD.replace("did:key:z", "did:key:z1"),
         GOOD[:-1] + "0",
         GOOD[:-1] + "é",
-        "did:key:z" + base58_encode(b"\xec\x01" + bytes(32)),
-        "did:key:z" + base58_encode(b"\xed\x01" + bytes(31)),
-        "did:key:z" + base58_encode(b"\xed\x01" + bytes(33)),
-        "did:key:z" + base58_encode(b"\xed\x01" * 2 + bytes(32)),
+        "did:key:z" + base58(b"\xec\x01" + bytes(32)),
+        "did:key:z" + base58(b"\xed\x01" + bytes(31)),
+        "did:key:z" + base58(b"\xed\x01" + bytes(33)),
+        "did:key:z" + base58(b"\xed\x01" * 2 + bytes(32)),
         "did:key:z" + "z" * 100_000,
     ],
 )

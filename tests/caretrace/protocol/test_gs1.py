@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from caretrace.protocol import gs1
-from caretrace.protocol.barcodes import digital_link, printed, read_carrier, read_epc, scanned, write_epc
+from caretrace.protocol.barcodes import digital_link, printed, read_carrier, read_epc, scanned
 from caretrace.protocol.gs1 import Gs1Error
 
 GS = "\x1d"
@@ -102,8 +102,6 @@ def test_each_uri_of_the_tag_data_standard_means_what_its_barcode_says(uri: str,
 
     assert printed(elements) == label
     assert read_carrier(label) == elements
-    if not elements.keys() & {"8003", "8004", "8018", "253"}:
-        assert write_epc(elements, 7) == uri
 
 
 @given(PACKS)
@@ -112,13 +110,6 @@ def test_no_way_of_writing_a_pack_loses_anything(pack: dict[str, str]) -> None:
     assert read_carrier(scanned(pack)) == pack
     assert read_carrier("]d2" + GS + scanned(pack)) == pack
     assert read_carrier(digital_link(pack)) == pack
-
-
-@given(GTINS, TEXTS, st.sampled_from(["10", "21"]), st.integers(6, 12))
-def test_a_unit_and_a_lot_survive_their_uri_whatever_the_length_of_the_prefix(gtin, text, ai, length) -> None:
-    pack = {"01": gtin, ai: text}
-
-    assert read_epc(write_epc(pack, length)) == pack
 
 
 def test_a_device_is_known_by_any_carrier_of_its_udi() -> None:

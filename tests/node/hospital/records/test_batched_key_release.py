@@ -7,7 +7,7 @@ from threading import Barrier
 import pytest
 import trio
 
-from caretrace.keys.encryption import Release, decrypt_stream, open_data_key, open_descriptions
+from caretrace.keys.encryption import Release, decrypt_stream, open_data_key
 from caretrace.protocol.access import RequestReads
 from caretrace.protocol.codec import encode
 from node.hospital.member.custodian import ReleaseRefusedError
@@ -19,6 +19,7 @@ from node.hospital.records.release.read_messages import (
     ReleasedKeyWithContent,
 )
 from node.ledger.contracts.entries import ACCESSES, RECORDS
+from tests.support.descriptions import open_descriptions
 from tests.support.hospitals import BEN, PIA, Hospitals, blob_of, content_of, copied
 from tests.support.live_node import sealing_secret
 from tests.support.provisions import provision

@@ -9,13 +9,14 @@ import httpx
 import pytest
 import trio
 
-from caretrace.keys.encryption import Release, decrypt_stream, open_data_key, open_descriptions
+from caretrace.keys.encryption import Release, decrypt_stream, open_data_key
 from caretrace.protocol.access import RequestReads
 from caretrace.protocol.codec import parse_typed_id, typed_id
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS
 from tests.support import story
 from tests.support.api_server import operating, services_of
+from tests.support.descriptions import open_descriptions
 from tests.support.hospitals import BEN, PIA, Hospitals, content_of
 from tests.support.live_node import sealing_secret
 from tests.support.provisions import provision
