@@ -41,6 +41,14 @@ def encoding_named(name: str) -> str:
     return found
 
 
+def ascii_encoding_named(name: str) -> str:
+    """Like ``encoding_named``, for a text whose separators must be ASCII, as in an HL7 v2 feed."""
+    found = encoding_named(name)
+    if found in ("utf-7", "utf-8-sig") or b"MSH|^&\r".decode(found, "replace") != "MSH|^&\r":
+        raise EncodingError(f"{name} cannot be stated here; name utf-8 or a code page, such as windows-1252")
+    return found
+
+
 def encoding_of(beginning: bytes, stated: str = "") -> str:
     """Return the encoding in which to read a file, from its first four bytes. Raises like ``encoding_named``."""
     shown = json.detect_encoding(beginning)

@@ -1,12 +1,14 @@
 """Extracts the text of one file: PDF, Word, RTF, HTML, or plain text in any usual encoding."""
 
-import json
 import re
 import subprocess
 import sys
 from binascii import a2b_base64
+from codecs import BOM_UTF8
+from contextlib import suppress
 from typing import NamedTuple
 
+from caretrace.text import EncodingError, decode_text, encoding_named, encoding_of
 from node.formats.markup import extract_markup_text
 from node.formats.rtf import extract_rtf_text
 
@@ -64,17 +66,25 @@ def extract_text(content: bytes) -> ExtractedText:
         return ExtractedText(words, is_whole and is_all_text)
     if not starts_like_text(content[:64]):
         return NOTHING
-    return ExtractedText(extract_field_text(decode_text(beginning)), is_whole and starts_like_text(content[:4096]))
+    return ExtractedText(extract_field_text(decode_stored(beginning)), is_whole and starts_like_text(content[:4096]))
 
 
-def decode_text(content: bytes) -> str:
-    """Decode UTF-8, UTF-16 or UTF-32, and otherwise Windows-1252, which includes Latin-1."""
-    if _WIDE.match(content):
-        return content.decode(json.detect_encoding(content), "replace")
-    try:
-        return content.decode("utf-8-sig")
-    except UnicodeDecodeError:
-        return content.removeprefix(b"\xef\xbb\xbf").decode("cp1252", "replace")
+def decode_stored(content: bytes, stated: str = "") -> str:
+    """Like ``decode_text``, for bytes that cannot be refused. New clinical content is checked before it gets here.
+
+    Releases up to 0.13.2 have accepted any bytes, and read them as UTF-8, or else as stated, or else as Windows-1252.
+    What they have stored is still read so. That also serves to find a file's format, and the labels of its words.
+    """
+    with suppress(EncodingError):
+        return decode_text(content, stated)
+    if (shown := encoding_of(content)).startswith(("utf-16", "utf-32")):
+        return content.decode(shown, "replace")
+    with suppress(EncodingError):
+        return decode_text(content)
+    with suppress(EncodingError):
+        if (named := encoding_named(stated)) != "utf-8":
+            return content.decode(named, "replace")
+    return content.removeprefix(BOM_UTF8).decode("cp1252", "replace")
 
 
 def from_base64(text: str) -> bytes:

@@ -2,21 +2,17 @@
 
 import re
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from html.entities import name2codepoint
 from typing import NoReturn
 from xml.etree.ElementTree import Element, TreeBuilder
 from xml.parsers import expat
 
 from node.formats.markup import INLINE_ELEMENTS
-from node.formats.text_extraction import decode_text
+from node.formats.text_extraction import decode_stored
 
 ELEMENTS_MAX = 1_000_000
 DEPTH_MAX = 200
-_DECLARED_ENCODING = re.compile(
-    rb"""\s*<\?xml[^>]{0,100}?encoding\s*=\s*["']((?:iso|win|cp|latin|koi|mac|shift|euc|gb|big5)[\w.-]{0,20})""",
-    re.IGNORECASE,
-)
 _DECLARATION = re.compile(rb"""<\?xml\s[^>]{0,100}?encoding\s*=\s*["']([\w.-]{1,40})["']""")
 _ENTITY = re.compile(r"&(?!(?:amp|lt|gt|quot);)([A-Za-z0-9]{2,8});")
 
@@ -100,11 +96,7 @@ def declared_encoding(beginning: bytes) -> str:
 
 def xml_in_utf8(content: bytes) -> bytes:
     """Return XML in UTF-8, whatever it declares, with numbers in place of the entities of HTML such as ``&nbsp;``."""
-    text = None
-    if declared := _DECLARED_ENCODING.match(content):
-        with suppress(LookupError, ValueError):  # The declaration is wrong, so the bytes decide.
-            text = content.decode(declared[1].decode())
-    text = (decode_text(content) if text is None else text).lstrip()
+    text = decode_stored(content, declared_encoding(content)).lstrip()
     return _ENTITY.sub(
         lambda found: f"&#{name2codepoint[found[1]]};" if found[1] in name2codepoint else found[0], text
     ).encode(errors="replace")

@@ -5,5 +5,5 @@
 * ``home`` has the paths in a node's home, and loads its settings.
 * ``membership`` reads the genesis, the card and the appointed keys. ``addresses`` has those of the members.
 * ``running`` has the settings in force, which a running node publishes for commands.
-* ``changes`` finds the settings that have changed, for the node's log.
+* ``changes`` edits the text of a file, and finds the settings that have changed, for the node's log.
 """

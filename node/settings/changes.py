@@ -1,4 +1,4 @@
-"""Finds out which settings have changed, and passes administrative changes from commands to the node's log."""
+"""Changes settings, finds out which have changed, and passes administrative changes to the node's log."""
 
 import os
 import secrets
@@ -7,11 +7,15 @@ from collections.abc import Mapping
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
 from caretrace.keys.private_file import write_private
 from node.settings.home import Home
+
+SettingPath = tuple[str, ...]
+"""A setting with its tables, such as ``("gateway", "url")``."""
 
 
 class AdminChange(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -38,6 +42,37 @@ def save_admin_change(home: Home, change: AdminChange) -> None:
     home.run_folder.mkdir(mode=0o700, exist_ok=True)
     folder.mkdir(mode=0o700, exist_ok=True)
     write_private(folder / f"{change.time_ms}-{secrets.token_hex(4)}.json", msgspec.json.encode(change), replace=False)
+
+
+def edit_settings(text: str, values: Mapping[SettingPath, object]) -> str:
+    """Return a text in which these settings have these values. All other lines and comments stay.
+
+    Raises:
+        ValueError: it is no TOML, or is laid out so that the edit would change another setting.
+    """
+    # Imported late: few of the commands that load this module change a setting.
+    import tomlkit
+
+    document = tomlkit.parse(text if text.endswith("\n") else f"{text}\n")
+    wanted = tomllib.loads(text)
+    for path, value in values.items():
+        written = plain = msgspec.json.decode(msgspec.json.encode(value))
+        if isinstance(plain, dict):
+            # A table with a header would take in the dotted keys that follow it.
+            written = tomlkit.inline_table()
+            written.update(plain)
+        _put_setting(document, path, written)
+        _put_setting(wanted, path, plain)
+    with suppress(tomllib.TOMLDecodeError):
+        if tomllib.loads(changed := document.as_string()) == wanted:
+            return changed
+    raise ValueError(f"cannot change {', '.join(map('.'.join, values))} in this config.toml")
+
+
+def _put_setting(table: Any, path: SettingPath, value: object) -> None:
+    for name in path[:-1]:
+        table = table.setdefault(name, {})
+    table[path[-1]] = value
 
 
 def fingerprint_settings(file: Path) -> dict[str, str]:

@@ -19,7 +19,7 @@ import msgspec
 from caretrace.hosts import is_loopback
 from caretrace.protocol.codec import MemberName
 from caretrace.protocol.codes import ROLES, SENSITIVITIES
-from caretrace.text import EncodingError, encoding_named
+from caretrace.text import EncodingError, ascii_encoding_named, encoding_named
 from node.settings.variables import apply_variables
 from node.summary_definition import EHR_SEARCHES
 
@@ -217,6 +217,7 @@ class EhrSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     mllp_inbox_mib: Annotated[int, msgspec.Meta(ge=32, le=65_536)] = 1024
     mllp_test_messages: bool = False
     time_zone: str = ""
+    sender_encodings: dict[str, str] = {}
     sender_categories: dict[str, str] = {}
     sensitive_tests: dict[str, str] = {}
     consent_forms: dict[_FormName, FormMeaning] = {}
@@ -580,6 +581,7 @@ def _check_ehr(config: Config, file_name: str) -> None:
         and "a sender can write to any chart, so list the IP addresses or networks that may send, such as 10.0.0.7",
         "source.fhir_encoding": _encoding_problem(ehr.fhir_encoding),
         "source.time_zone": ehr.time_zone and not _is_zone(ehr.time_zone) and _UNKNOWN_ZONE,
+        "source.sender_encodings": _find_unknown_encoding(ehr.sender_encodings),
         "source.sender_categories": _find_unknown_value(ehr.sender_categories, _RESULT_CATEGORIES),
         "source.sensitive_tests": _find_unknown_value(ehr.sensitive_tests, (*SENSITIVITIES, "genetics")),
         "source.mllp_store": _find_store_problem(ehr),
@@ -589,6 +591,16 @@ def _check_ehr(config: Config, file_name: str) -> None:
     for field, problem in problems.items():
         if problem:
             raise ConfigError("config.invalid", f"{file_name}: {field}: {problem}", field)
+
+
+def _find_unknown_encoding(by_sender: Mapping[str, str]) -> str:
+    try:
+        for names in by_sender.values():
+            for name in names.split(","):
+                ascii_encoding_named(name.strip())
+    except EncodingError as error:
+        return str(error)
+    return ""
 
 
 def _find_address_problem(ehr: EhrSettings) -> str:

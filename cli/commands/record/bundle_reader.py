@@ -33,6 +33,7 @@ import msgspec
 
 from caretrace.client.errors import CareTraceError
 from caretrace.protocol.record import TAGS_MAX
+from caretrace.text import EncodingError, decode_text
 from cli.commands.patient.names import StatedPatientIdentity
 from cli.layout import is_brief, printable
 from node.formats.analysis.bundles import (
@@ -60,7 +61,6 @@ from node.formats.analysis.identity_keys import (
 from node.formats.fhir.elements import R4_TYPES, FhirError, values_at
 from node.formats.fhir.file_formats import (
     CDA_ID,
-    as_utf8,
     documents_in_xml,
     entries_in_xml,
     is_dicom,
@@ -82,6 +82,7 @@ from node.formats.fhir.patient_matching import (
     subject_identifier_sets,
     subject_references_of,
 )
+from node.formats.hl7v2.charsets import split_file, with_encoding
 
 # --- Reading files ----------------------------------------------------------------------------------------------------
 
@@ -199,6 +200,8 @@ def _read_entries(path: Path) -> ParsedFhirFiles:
             raise BundleError(f"{each} is not a FHIR Bundle") from None
         except FhirError as error:
             raise BundleError(f"{each}: {error}") from None
+        except EncodingError as error:
+            raise BundleError(f"{each}: {error}", hint="save it as UTF-8") from None
         except (ValueError, RecursionError) as error:
             raise BundleError(f"{each} is not JSON: {error}") from None
     return read
@@ -219,9 +222,7 @@ def _read_file(path: Path, read: ParsedFhirFiles, *, is_alone: bool) -> None:
         found = _hl7_messages(path, content)
         meta = None
     else:
-        data, guess = as_utf8(content)
-        if guess:
-            read.notes.append(f"{path.name} {guess}")
+        data = decode_text(content).encode()
         if path.suffix.lower() in _LINES:
             found, meta = _without_bundles(_entries_in_lines(data), read.notes)
         else:
@@ -234,23 +235,24 @@ def _read_file(path: Path, read: ParsedFhirFiles, *, is_alone: bool) -> None:
     read.entries.extend(each for each in entries if each.kind != "OperationOutcome")
 
 
-def _hl7_messages(path: Path, content: bytes) -> list[RawResource | None]:
+def _hl7_messages(path: Path, content: bytes, encoding: str = "") -> list[RawResource | None]:
     """Return each message of a file, and their patients. Only a file with one message keeps its bytes."""
     # Imported late: few files need the library.
-    from node.formats.hl7v2.parser import Hl7Message, decode_hl7, split_messages, translate_parser_errors
+    from node.formats.hl7v2.parser import parse_messages, translate_parser_errors
 
+    file = with_encoding(content, *filter(None, [encoding]))
+    if file.fault:
+        raise EncodingError(file.fault)
     try:
         with translate_parser_errors():
-            texts = split_messages(decode_hl7(content))
-            people = [Hl7Message(each).patients() for each in texts]
+            people = [each.patients() for each in parse_messages(file)]
     except ValueError as error:
         raise BundleError(f"{path} cannot be read: it is {error}") from None
     if not all(people):
         raise BundleError(f"{path} has a message without a PID segment, so its patient is unknown")
     distinct = {json.dumps({k: value for k, value in each.items() if k != "id"}) for some in people for each in some}
-    messages = [content] if len(texts) == 1 else [f"{each}\r".encode() for each in texts]
     patients = [RawResource("Patient", each.encode()) for each in sorted(distinct)]
-    return [*patients, *(RawResource(_HL7_MESSAGE, each) for each in messages)]
+    return [*patients, *(RawResource(_HL7_MESSAGE, each) for each in split_file(file))]
 
 
 def _markup(path: Path, content: bytes) -> tuple[list[RawResource | None], Any]:

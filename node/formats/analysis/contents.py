@@ -21,11 +21,12 @@ from zipfile import ZIP_DEFLATED, ZIP_STORED, BadZipFile, ZipFile, ZipInfo
 
 from node.formats.fhir.elements import INVALID, FhirError, reject_duplicate_keys, walk_objects
 from node.formats.fhir.file_formats import GZIP, PARTIAL, documents_in_xml, is_dicom
+from node.formats.hl7v2.charsets import Hl7File
 from node.formats.text_extraction import (
     PDF,
     TEXT_BYTES_MAX,
     ZIP,
-    decode_text,
+    decode_stored,
     extract_field_text,
     from_base64,
     is_plain_text,
@@ -89,12 +90,6 @@ class EmbeddedContents:
     has_loose_files: bool = False
 
 
-class ParsedFile(bytes):
-    """A file whose ``documents`` are known. As the ``data`` of a Binary, it is not parsed again."""
-
-    documents: list[Json]
-
-
 def extract_embedded_contents(resource: Json) -> EmbeddedContents:
     """Extract everything embedded in a resource. Pass any other file as a Binary whose ``data`` are its bytes."""
     return _Reader(resource).read()
@@ -115,7 +110,7 @@ def embedded_documents_in(resource: Json) -> list[Json]:
 
 def starts_like_hl7v2(beginning: bytes) -> bool:
     """Tell from a file's first bytes whether it has HL7 v2 messages."""
-    return _HL7.match(decode_text(beginning[:256])) is not None
+    return _HL7.match(decode_stored(beginning[:256])) is not None
 
 
 class _Place(NamedTuple):
@@ -227,7 +222,9 @@ class _Reader:
             self._found.is_partial = self._found.has_loose_files = True
 
     def _open_text(self, content: bytes, place: _Place) -> None:
-        text = decode_text(content).lstrip()
+        if starts_like_hl7v2(content):
+            content = Hl7File.of(content)
+        text = content.text if isinstance(content, Hl7File) else decode_stored(content).lstrip()
         try:
             documents = _documents(content, text)
         except (ValueError, RecursionError) as error:
@@ -260,13 +257,11 @@ def _documents(content: bytes, text: str) -> list[Json]:
     Raises:
         ValueError: it is not in a format that has some, or is damaged.
     """
-    if isinstance(content, ParsedFile):
-        return content.documents
     if _HL7.match(text):
         # Imported late: few records need the library.
         from node.formats.hl7v2.parser import hl7_to_resources
 
-        return hl7_to_resources(text)
+        return hl7_to_resources(content)
     if text.startswith("<"):
         found = documents_in_xml(content)
     elif text.startswith(("{", "[")):

@@ -126,6 +126,12 @@ def convert_hl7_message(message: Hl7Message, settings: ConversionSettings) -> Co
     if header.code(9) == "ADT":
         _map_admission(segments, found)
     copy_unconverted_segments(segments, found)
+    types = sorted({each.type for each in found.facts}) or [ANY_TYPE]
+    # An ADD that is still a segment continues another message.
+    if find_segment(segments, "DSC").value(1) or find_segment(segments, "ADD").name:
+        found.add_gap("the message is only one part of a longer one (DSC), and its parts are not joined", *types)
+    if message.switches_charset:
+        found.add_gap("the message changes its character set within a text, so letters may be wrong", *types)
     # A letter, a file or an excerpt may repeat anything that its message says.
     topics = find_test_labels(segments, settings) | ({settings.category_of_sender(sender.partition("|")[0])} - {""})
     for fact in (each for each in found.facts if each.type == "DocumentReference"):

@@ -26,8 +26,9 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
+from caretrace.text import EncodingError, decode_text
 from node.formats.analysis.classification import classify_resource, coded_categories
-from node.formats.analysis.contents import ParsedFile, starts_like_hl7v2
+from node.formats.analysis.contents import starts_like_hl7v2
 from node.formats.conversion.cda import convert_cda
 from node.formats.conversion.dicom_studies import convert_studies, has_studies, may_have_studies
 from node.formats.conversion.excerpts import categories_for_original
@@ -53,8 +54,9 @@ from node.formats.fhir.file_formats import (
     may_be_json,
     read_file_as_resource,
 )
-from node.formats.text_extraction import decode_text, from_base64
-from node.formats.xml_tree import local_name, parse_xml
+from node.formats.hl7v2.charsets import Hl7File
+from node.formats.text_extraction import decode_stored, from_base64
+from node.formats.xml_tree import declared_encoding, local_name, parse_xml
 
 if TYPE_CHECKING:
     from node.formats.hl7v2.parser import Hl7Message
@@ -104,17 +106,11 @@ def _parse_cda(content: bytes, settings: ConversionSettings) -> ParsedOriginal |
 
 
 def _parse_hl7v2(content: bytes, settings: ConversionSettings) -> ParsedOriginal:
-    # Imported late: few nodes need the library.
-    from node.formats.hl7v2.parser import decode_hl7
-
-    data = content
-    text = decode_hl7(content)
-    messages = _parse_messages(text)
-    if text == decode_text(content).lstrip():  # Classification ignores the character set in MSH-18.
-        data = ParsedFile(content)
-        data.documents = [each.resource() for each in messages]
+    file = Hl7File.of(content)
+    messages = _parse_messages(file)
+    file.resources = [each.resource() for each in messages]
     return ParsedOriginal(
-        content, {"resourceType": "Binary", "data": data}, _convert_messages(messages, settings), settings
+        content, {"resourceType": "Binary", "data": file}, _convert_messages(messages, settings), settings
     )
 
 
@@ -131,6 +127,17 @@ def is_original_file(resource: Json) -> bool:
     if not isinstance(data, bytes):
         return CDA_ID in resource
     return has_studies(resource) or starts_like_hl7v2(data)
+
+
+def find_encoding_fault(content: bytes) -> str:
+    """Return how HL7 v2, XML or JSON contradicts the encoding that it states, or else UTF-8; empty if it does not."""
+    if starts_like_hl7v2(content):
+        return Hl7File.of(content).fault
+    try:
+        decode_text(content, "" if content.isascii() else declared_encoding(content))
+    except EncodingError as error:
+        return str(error)
+    return ""
 
 
 def is_convertible(content: bytes, resource: Json | None) -> bool:
@@ -154,7 +161,7 @@ def _begins_like_original(data: str) -> bool:
 
 
 def _begins_like_cda(beginning: bytes) -> bool:
-    return is_markup(beginning) and "ClinicalDocument" in decode_text(beginning)
+    return is_markup(beginning) and "ClinicalDocument" in decode_stored(beginning)
 
 
 def convert_cda_or_hl7v2(content: bytes, settings: ConversionSettings = NO_SETTINGS) -> list[Conversion]:
@@ -177,7 +184,10 @@ def _convert(content: bytes, settings: ConversionSettings) -> list[Conversion]:
     if not may_be_json(content[:64]):
         return _convert_file(content, settings)
     wrapper = read_file_as_resource(content) or {}
-    conversions = _convert_file(from_base64(find_cda_or_hl7v2_attachment(wrapper)), settings)
+    conversions = _convert_file(attachment := from_base64(find_cda_or_hl7v2_attachment(wrapper)), settings)
+    if fault := find_encoding_fault(attachment):  # Nobody could state its encoding, so it is not refused.
+        for each in conversions:
+            each.add_gap(f"letters may be wrong: {fault}", *sorted({fact.type for fact in each.facts}))
     titles = [{"title": each} for each in values_at(wrapper, "content.attachment.title")]
     around = classify_resource(wrapper | {"content": titles}, None, MAXYEAR)
     for each in conversions:
@@ -192,18 +202,18 @@ def _convert_file(content: bytes, settings: ConversionSettings) -> list[Conversi
             raise ValueError("it is no CDA document")
         return [convert_cda(root, settings.time_zone)]
     # Imported late: few nodes need the library.
-    from node.formats.hl7v2.parser import decode_hl7, translate_parser_errors
+    from node.formats.hl7v2.parser import translate_parser_errors
 
     with translate_parser_errors():
-        return _convert_messages(_parse_messages(decode_hl7(content)), settings)
+        return _convert_messages(_parse_messages(Hl7File.of(content)), settings)
 
 
-def _parse_messages(text: str) -> list["Hl7Message"]:
-    from node.formats.hl7v2.parser import Hl7Message, require_size_limits, split_messages
+def _parse_messages(file: Hl7File) -> list["Hl7Message"]:
+    from node.formats.hl7v2.parser import parse_messages, require_size_limits
 
-    messages = split_messages(text)
-    require_size_limits(messages)
-    return [*map(Hl7Message, messages)]
+    messages = parse_messages(file)
+    require_size_limits(["\r".join(segments) for segments, _ in file.messages])
+    return [*messages]
 
 
 def _convert_messages(messages: list["Hl7Message"], settings: ConversionSettings) -> list[Conversion]:

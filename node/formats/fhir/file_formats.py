@@ -27,7 +27,7 @@ from xml.sax.saxutils import quoteattr
 
 from caretrace.protocol.codes import CATEGORIES, NOT_FOR_GUARDIANS, SENSITIVITIES, labels_including
 from node.formats.fhir.elements import FIRST_DAY, R4_TYPES, URI_SYSTEM, FhirError, reject_duplicate_keys
-from node.formats.text_extraction import OLD_WORD, PDF, ZIP, starts_like_text
+from node.formats.text_extraction import OLD_WORD, PDF, ZIP, decode_stored, starts_like_text
 from node.formats.xml_tree import local_name, parse_xml, render_text, strip_namespaces, xml_in_utf8, xml_parser
 
 # --- Resources in files -----------------------------------------------------------------------------------------------
@@ -70,23 +70,7 @@ def is_classifiable(beginning: bytes) -> bool:
     return is_dicom(beginning) or beginning.startswith(GZIP) or may_have_text(beginning[:64])
 
 
-def as_utf8(data: bytes) -> tuple[bytes, str]:
-    """Return JSON in UTF-8 without a byte order mark, and a warning if the encoding was guessed.
-
-    Raises:
-        ValueError: it is not text in the encoding that it begins in.
-    """
-    encoding = json.detect_encoding(data)
-    if encoding != "utf-8":
-        return data.decode(encoding).encode(), ""
-    try:
-        data.decode()
-    except UnicodeDecodeError:
-        return data.decode("cp1252").encode(), "is not UTF-8; it was read as Windows-1252 (check names with accents)"
-    return data, ""
-
-
-def parse_resource(content: bytes) -> Any:
+def parse_resource(content: bytes | str) -> Any:
     """Parse JSON. Numbers stay text: what is decided here never depends on one.
 
     Raises:
@@ -115,7 +99,7 @@ def read_file_as_resource(content: bytes) -> dict[str, Any] | None:
 def resource_in_json(content: bytes) -> dict[str, Any] | None:
     """Return the resource in a JSON file; None if it has none. Raises ``FhirError`` for a duplicate key."""
     try:
-        text = as_utf8(content)[0]
+        text = decode_stored(content)
         try:
             found = parse_resource(text)
         except FhirError:

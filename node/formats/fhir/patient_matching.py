@@ -513,6 +513,10 @@ class PhoneContact(NamedTuple):
     relationship: str = ""
 
 
+DeletablePart = Literal["address", "further given names", "phone", "sex"]
+"""What a sender can remove from the demographics. ``phone`` are the patient's own numbers."""
+
+
 class Demographics(_Particulars, frozen=True, kw_only=True):
     """Who a patient is. Unknown parts are empty. ``death`` is its date, `yes` without one, or `no`.
 
@@ -579,6 +583,16 @@ class Demographics(_Particulars, frozen=True, kw_only=True):
             other_mrns=tuple(dict.fromkeys((*self.other_mrns, *new.other_mrns)))[-KEPT_MAX:],
             earlier=self.earlier,
             contacts=self.contacts if is_old else _updated_contacts(self.contacts, new.contacts),
+        )
+
+    def without(self, parts: frozenset[DeletablePart]) -> "Demographics":
+        """Return these without some parts."""
+        return msgspec.structs.replace(
+            self,
+            address="" if "address" in parts else self.address,
+            given=self.given.partition(" ")[0] if "further given names" in parts else self.given,
+            contacts=tuple(each for each in self.contacts if each.relationship or "phone" not in parts),
+            sex="" if "sex" in parts else self.sex,
         )
 
     def has_name_of(self, other: "Demographics") -> bool:

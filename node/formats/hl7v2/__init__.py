@@ -1,6 +1,6 @@
 """Reads and acknowledges HL7 v2 messages.
 
-``segments`` splits a file or frame, ``parser`` reads a message, and ``digest`` recognises a repeated one. ``events``
-finds what it reports, with ``visit_events`` and ``contacts``. ``content`` tells quickly what it may contain. ``ack``
-writes the acknowledgement.
+``charsets`` decodes a file or frame, ``segments`` splits it, ``parser`` reads a message, and ``digest`` recognises a
+repeated one. ``events`` finds what it reports, with ``visit_events`` and ``contacts``. ``content`` tells quickly what
+it may contain. ``ack`` writes the acknowledgement.
 """

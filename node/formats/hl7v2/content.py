@@ -3,37 +3,38 @@
 from collections.abc import Iterator, Mapping
 from datetime import date
 
+from node.formats.hl7v2.charsets import Hl7File
 from node.formats.hl7v2.segments import segments_of
 
 _RESULTS = ("DiagnosticReport", "DocumentReference", "Observation")
-_TYPES_BY_SEGMENT: dict[bytes, tuple[str, ...]] = {
-    **dict.fromkeys((b"AL1", b"IAM"), ("AllergyIntolerance",)),
-    **dict.fromkeys((b"DG1", b"PRB"), ("Condition",)),
-    **dict.fromkeys((b"OBR", b"OBX"), _RESULTS),
-    **dict.fromkeys((b"RXE", b"RXG", b"RXO"), ("MedicationRequest",)),
-    b"PR1": ("Procedure",),
-    b"RXA": ("Immunization", "MedicationAdministration"),
-    b"RXD": ("MedicationDispense",),
-    b"TXA": ("DocumentReference",),
+_TYPES_BY_SEGMENT: dict[str, tuple[str, ...]] = {
+    **dict.fromkeys(("AL1", "IAM"), ("AllergyIntolerance",)),
+    **dict.fromkeys(("DG1", "PRB"), ("Condition",)),
+    **dict.fromkeys(("OBR", "OBX"), _RESULTS),
+    **dict.fromkeys(("RXE", "RXG", "RXO"), ("MedicationRequest",)),
+    "PR1": ("Procedure",),
+    "RXA": ("Immunization", "MedicationAdministration"),
+    "RXD": ("MedicationDispense",),
+    "TXA": ("DocumentReference",),
 }
 # What a segment holds instead in one type of message.
-_TYPES_IN_KIND: dict[str, dict[bytes, tuple[str, ...]]] = {
-    "ADT": {b"PV1": ("Encounter",)},
-    "MDM": dict.fromkeys((b"OBR", b"OBX"), ("DocumentReference",)),
-    "RDE": dict.fromkeys((b"ORC", b"OBX"), ("MedicationRequest",)),
-    "VXU": dict.fromkeys((b"RXA", b"OBX"), ("Immunization",)),
+_TYPES_IN_KIND: dict[str, dict[str, tuple[str, ...]]] = {
+    "ADT": {"PV1": ("Encounter",)},
+    "MDM": dict.fromkeys(("OBR", "OBX"), ("DocumentReference",)),
+    "RDE": dict.fromkeys(("ORC", "OBX"), ("MedicationRequest",)),
+    "VXU": dict.fromkeys(("RXA", "OBX"), ("Immunization",)),
 }
-_STATUS_FIELDS = {b"OBR": 25, b"OBX": 11}
-_TIME_FIELDS = {b"OBR": 7, b"OBX": 14}
-_MESSAGE_TYPE_FIELD = {b"MSH": 8}  # MSH-9, because the first separator counts as a field.
-_AVAILABILITY_FIELD = {b"TXA": 19}
+_STATUS_FIELDS = {"OBR": 25, "OBX": 11}
+_TIME_FIELDS = {"OBR": 7, "OBX": 14}
+_MESSAGE_TYPE_FIELD = {"MSH": 8}  # MSH-9, because the first separator counts as a field.
+_AVAILABILITY_FIELD = {"TXA": 19}
 _COMMENTS = (b"NTE", b"IAR")
 
 
 def possible_types(message: bytes, kind: str) -> set[str]:
     """Return the FHIR types that a message of a ``kind``, such as ORU, may state."""
     types = _TYPES_BY_SEGMENT | _TYPES_IN_KIND.get(kind, {})
-    return {each for segment in segments_of(message) for each in types.get(segment[:3], ())}
+    return {each for segment in Hl7File.of(message).segments for each in types.get(segment[:3], ())}
 
 
 def clinical_segments(message: bytes) -> dict[str, list[bytes]]:
@@ -42,7 +43,7 @@ def clinical_segments(message: bytes) -> dict[str, list[bytes]]:
     types = tuple[str, ...]()
     for segment in segments_of(message):
         if not segment.startswith(_COMMENTS):
-            types = _TYPES_BY_SEGMENT.get(segment[:3], ())
+            types = _TYPES_BY_SEGMENT.get(segment[:3].decode("latin-1"), ())
         if types:
             groups.setdefault(types[0], []).append(segment.rstrip())
     return groups
@@ -62,12 +63,12 @@ def result_statuses(message: bytes) -> set[str]:
 
 def has_corrected_order(message: bytes) -> bool:
     """Tell whether a whole report is corrected."""
-    return "C" in map(str.upper, _fields(message, {b"OBR": _STATUS_FIELDS[b"OBR"]}))
+    return "C" in map(str.upper, _fields(message, {"OBR": _STATUS_FIELDS["OBR"]}))
 
 
 def earliest_observation_day(message: bytes) -> date | None:
     """Return the earliest day in OBR-7 and OBX-14; None if there is none, an order has none, or one is invalid."""
-    if "" in _fields(message, {b"OBR": _TIME_FIELDS[b"OBR"]}):
+    if "" in _fields(message, {"OBR": _TIME_FIELDS["OBR"]}):
         return None
     try:
         return min((date.fromisoformat(each[:8]) for each in _fields(message, _TIME_FIELDS) if each), default=None)
@@ -75,7 +76,7 @@ def earliest_observation_day(message: bytes) -> date | None:
         return None
 
 
-def _fields(message: bytes, places: Mapping[bytes, int]) -> Iterator[str]:
-    for segment in segments_of(message):
+def _fields(message: bytes, places: Mapping[str, int]) -> Iterator[str]:
+    for segment in Hl7File.of(message).segments:
         if (place := places.get(segment[:3])) and len(segment) > 3:
-            yield b"".join(segment.split(segment[3:4], place + 1)[place : place + 1]).strip().decode("latin-1")
+            yield "".join(segment.split(segment[3], place + 1)[place : place + 1]).strip()

@@ -2,7 +2,7 @@
 
 from hashlib import blake2b
 
-from node.formats.text_extraction import decode_text
+from node.formats.text_extraction import decode_stored
 
 _IGNORED = ("PID", "FHS", "BHS", "BTS", "FTS")
 
@@ -10,9 +10,10 @@ _IGNORED = ("PID", "FHS", "BHS", "BTS", "FTS")
 def message_content_digest(message: bytes) -> str:
     """Hash what a message says. A resend may have another id and time, and a mended PID.
 
-    It names stored and erased messages, so it must not change. That is why it hashes lines, and not segments.
+    It names stored and erased messages, so it must not change. That is why it hashes lines, and not segments,
+    and decodes them without regard to MSH-18.
     """
-    lines = filter(None, map(str.strip, decode_text(message).splitlines()))
+    lines = filter(None, map(str.strip, decode_stored(message).splitlines()))
     first, *said = [each for each in lines if not each.startswith(_IGNORED)] or [""]
     header = first.split(first[3:4] or "|")
     # Without a time of its own, only the time of sending tells a second hold of an order from a resend of the first.

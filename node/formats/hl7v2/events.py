@@ -14,13 +14,16 @@ from hashlib import blake2b
 from typing import Any, NamedTuple
 
 from node.formats.fhir.consent_forms import NO_FORMS, ConsentForms
+from node.formats.fhir.patient_matching import DeletablePart
 from node.formats.fhir.privacy_choices import ConSegment, PrivacyChoice, choice_in_con_segment, opt_out_flags
+from node.formats.hl7v2.charsets import Hl7File, split_header, stated_encoding
 from node.formats.hl7v2.contacts import read_contact_elements
 from node.formats.hl7v2.content import has_corrected_order
-from node.formats.hl7v2.parser import FieldReader, Hl7Message, decode_hl7, given_names, translate_parser_errors
+from node.formats.hl7v2.parser import FieldReader, Hl7Message, given_names, translate_parser_errors
 from node.formats.hl7v2.segments import segments_of
 
 _SEGMENTS = (b"MSH", b"EVN", b"PID", b"PD1", b"PV1", b"PV2", b"MRG", b"ARV", b"CON", b"NK1")
+_SEGMENT_NAMES = {each.decode() for each in _SEGMENTS}
 _TIME = re.compile(r"([0-9]{8,14})(?:\.[0-9]*)?([+-][0-9]{4})?")
 _YEARS = range(1971, 2999)
 # The protection indicators of the patient and of the visit.
@@ -36,10 +39,11 @@ _ADDRESS_USES = {"H": "home", "P": "home", "L": "home", "C": "temp", "V": "temp"
 _POSTAL_ADDRESSES = ("M", "SH", "BI")
 _NO_ADDRESSES = ("BA", "BDL", "N", "F")
 """A bad address, places of birth, and the country of origin."""
+_OTHER_ADDRESSES = (*_POSTAL_ADDRESSES, *_NO_ADDRESSES, "B", "O")
 _CORRECTIONS = (("ADT", "A08"), ("ADT", "A31"), ("ADT", "A13"))
 """Updates of a patient, and a cancelled discharge."""
 SEGMENTS_BYTES_MAX = 64 << 10
-_UNDECODABLE = "\N{REPLACEMENT CHARACTER}"
+_NULL = '""'
 
 
 class Hl7Identifier(NamedTuple):
@@ -56,6 +60,7 @@ class Hl7Patient:
 
     ``protections`` are the restrictions of access that the message sets or ends, such as ``PD1-12`` or ``ARV LOC``.
     ``is_unidentified`` is PID-31. ``account`` is MRG-3, or else PID-18. ``choices`` are its CON segments.
+    ``deleted`` are the parts of the demographics for which it has HL7's null.
     """
 
     identifiers: tuple[Hl7Identifier, ...]
@@ -65,6 +70,7 @@ class Hl7Patient:
     is_unidentified: bool = False
     account: str = ""
     choices: tuple[PrivacyChoice, ...] = ()
+    deleted: frozenset[DeletablePart] = frozenset()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -110,23 +116,22 @@ def parse_hl7_event(message: bytes, forms: ConsentForms = NO_FORMS) -> Hl7Event:
     header = msh_fields_of(message)
     if len(header) < 9:
         raise ValueError("the message does not begin with a whole MSH segment")
-    lines = [_without_form_text(each) for each in segments_of(message) if each[:3] in _SEGMENTS and each[3:].strip()]
-    if sum(map(len, lines)) > SEGMENTS_BYTES_MAX:
+    file = Hl7File.of(message)
+    lines = [_without_form_text(each) for each in file.segments if each[:3] in _SEGMENT_NAMES and each[3:].strip()]
+    if not lines or sum(map(len, lines)) > SEGMENTS_BYTES_MAX:
         raise ValueError(f"its segments about patients have more than {SEGMENTS_BYTES_MAX} bytes")
-    text = decode_hl7(b"\r".join(lines))
+    text = "\r".join(lines)
+    encoding = file.decoded[0].encoding
     # Since version 2.9, ARV comes before the first patient.
     start, *groups = re.split(r"\r(?=PID)", text)
     with translate_parser_errors():
-        whole = Hl7Message(text)
-        names = (part for each in whole.all("PID", 5) for part in each)
-        if any(_UNDECODABLE in each for each in names) and _UNDECODABLE.encode() not in message:
-            raise ValueError("the character set of the patient's name is not UTF-8 or ISO 8859")
-        by_patient = [whole] if len(groups) == 1 else (Hl7Message(f"{start}\r{each}") for each in groups)
+        whole = Hl7Message(text, encoding)
+        by_patient = [whole] if len(groups) == 1 else (Hl7Message(f"{start}\r{each}", encoding) for each in groups)
         kind, event = _message_type(whole)
         return Hl7Event(
             kind=kind,
             event=event,
-            fingerprint=_fingerprint(header, lines[1:]),
+            fingerprint=_fingerprint(header, message),
             event_s=_seconds(whole.first("EVN", 6) or whole.first("EVN", 2)),
             recorded_s=_seconds(whole.first("EVN", 2)),
             sent_s=_seconds(whole.first("MSH", 7)),
@@ -138,7 +143,7 @@ def parse_hl7_event(message: bytes, forms: ConsentForms = NO_FORMS) -> Hl7Event:
             admitted=_instant(whole.first("PV1", 44), header[6]),
             discharged=_instant(whole.first("PV1", 45), header[6], time_of_day="235959"),
             expected=_instant(whole.first("PV2", 8), header[6]),
-            is_correction=kind.upper() == "MDM" or has_corrected_order(message),
+            is_correction=kind.upper() == "MDM" or has_corrected_order(file),
             subjects=tuple(_subject_of(patient, forms) for patient in by_patient),
         )
 
@@ -152,8 +157,9 @@ def salvage_patients(message: bytes, forms: ConsentForms) -> list[Hl7Patient]:
     start, *groups = b"\r".join((msh_line_of(message).encode("latin-1"), *lines)).split(b"\rPID")
     patients = list[Hl7Patient]()
     for group in groups:
+        text, encoding, _ = Hl7File(start + b"\rPID" + group).decoded[0]
         with suppress(ValueError), translate_parser_errors():  # The operator learns of the message in any case.
-            patients.append(_subject_of(Hl7Message(decode_hl7(start + b"\rPID" + group)), forms))
+            patients.append(_subject_of(Hl7Message(text, encoding), forms))
     return patients
 
 
@@ -185,8 +191,8 @@ def control_id(message: bytes) -> str:
 
 def msh_fields_of(message: bytes) -> list[str]:
     """Return the fields of MSH byte for byte, so that MSH-n is at n - 1."""
-    line = msh_line_of(message)
-    return line.split(line[3]) if line else []
+    line = msh_line_of(message).encode("latin-1")
+    return [each.decode("latin-1") for each in split_header(line, stated_encoding(line))] if line else []
 
 
 def msh_line_of(message: bytes) -> str:
@@ -195,11 +201,13 @@ def msh_line_of(message: bytes) -> str:
     return segments[0].decode("latin-1").partition("\n")[0] if segments else ""
 
 
-def _fingerprint(header: Sequence[str], segments: Sequence[bytes]) -> str:
+def _fingerprint(header: Sequence[str], message: bytes) -> str:
     """Hash sender, event, id and patients: some senders use an id twice. The time stands in for a missing id."""
     named = (*header[2:4], header[8], "".join(header[9:10]) or header[6])
     # The stored fingerprints of release 0.8.0 do not cover NK1. None covers the further lines of a segment.
-    said = [each.partition(b"\n")[0].rstrip() for each in segments if not each.startswith(b"NK1")]
+    segments = [each for each in segments_of(message) if each[:3] in _SEGMENTS and each[3:].strip()][1:]
+    lines = (_without_form_text(each.decode("latin-1")) for each in segments if not each.startswith(b"NK1"))
+    said = [each.encode("latin-1").partition(b"\n")[0].rstrip() for each in lines]
     return blake2b(repr((named, said)).encode(), digest_size=16).hexdigest()
 
 
@@ -236,16 +244,17 @@ def _subject_of(message: Hl7Message, forms: ConsentForms) -> Hl7Patient:
         resource=_patient_resource(message),
         protections=_protections(message) | opt_out_flags(choices),
         choices=choices,
+        deleted=_deleted_parts(message),
         is_unidentified=message.first("PID", 31).upper() == "Y",
         account=(message.first("MRG", 3) or message.first("PID", 18)).strip('"'),
     )
 
 
 def _patient_resource(message: Hl7Message) -> dict[str, Any]:
-    """Return the Patient with all that tells people apart. HL7's null, two quotes, counts as an empty field."""
+    """Return the Patient with all that tells people apart. HL7's null is empty here: see ``_deleted_parts``."""
 
     def repetitions(field: int) -> list[list[str]]:
-        return [[each.strip('"') for each in (*parts, "")] for parts in message.all("PID", field)]
+        return [[each.strip('"') for each in (*parts, "")] for parts in message.leading_subcomponents("PID", field)]
 
     patient = message.patients()[0]
     order = message.first("PID", 25)
@@ -253,7 +262,7 @@ def _patient_resource(message: Hl7Message) -> dict[str, Any]:
     return patient | {
         "identifier": [*patient["identifier"], *({"system": _US_SSN, "value": each[0]} for each in repetitions(19))],
         "name": [
-            {"family": each[0].partition("&")[0], "given": given_names(each), "use": _NAME_USES.get(each[6].upper())}
+            {"family": each[0], "given": given_names(each), "use": _NAME_USES.get(each[6].upper())}
             for each in repetitions(5)
         ],
         "gender": _SEXES.get(message.first("PID", 8).upper(), ""),
@@ -264,12 +273,24 @@ def _patient_resource(message: Hl7Message) -> dict[str, Any]:
     }
 
 
+def _deleted_parts(message: Hl7Message) -> frozenset[DeletablePart]:
+    """An empty field keeps a value, and two quotes delete it. What identifies a patient is only ever replaced."""
+    homes = (each for each in message.all("PID", 11) if "".join(each[6:7]).upper() not in _OTHER_ADDRESSES)
+    nulls: dict[DeletablePart, bool] = {
+        "address": any(each[0] == _NULL for each in homes),
+        "further given names": next((each[2] == _NULL for each in message.all("PID", 5)), False),
+        "phone": message.first("PID", 13) == _NULL,
+        "sex": message.first("PID", 8) == _NULL,
+    }
+    return frozenset(part for part, is_null in nulls.items() if is_null)
+
+
 def _address(parts: Sequence[str], message_time: str) -> dict[str, Any]:
     """Return an XAD as an Address, with its type (XAD-7) and its expiry (XAD-14)."""
     kind = parts[6].upper()
     expiry = "".join(parts[13:14])
     return {
-        "line": [parts[0].partition("&")[0], parts[1]],
+        "line": [parts[0], parts[1]],
         "city": parts[2],
         "postalCode": parts[4],
         "use": _ADDRESS_USES.get(kind),
@@ -329,10 +350,10 @@ def _con_segment(fields: FieldReader, message: Hl7Message) -> ConSegment:
     )
 
 
-def _without_form_text(segment: bytes) -> bytes:
+def _without_form_text(segment: str) -> str:
     """Blank CON-5 to CON-8, which may have the pages of a consent form."""
-    if not segment.startswith(b"CON"):
+    if not segment.startswith("CON"):
         return segment
     separator = segment[3:4]
     fields = segment.split(separator, 9)
-    return separator.join(b"" if 5 <= number <= 8 else field for number, field in enumerate(fields))
+    return separator.join("" if 5 <= number <= 8 else field for number, field in enumerate(fields))

@@ -8,7 +8,7 @@ A message is lines, or *segments*, such as PID for the patient. A segment has *f
 header MSH may choose other separators. Here a repetition is a list of at least six components, with escapes resolved,
 so callers can index these without a check. Fields count from 1, as in HL7, but components from 0.
 
-* Senders break the standard. So a file that is valid UTF-8 is read so whatever MSH-18 says, and a long word in OBX-5 is
+* Senders break the standard. So text between backslashes that is no escape stays as it is, and a long word in OBX-5 is
   also tried as an embedded file in base64.
 * Segments about people and insurances are left out of the text, so that a name or an address causes no label.
 * Sizes are checked by counting separators before the message is parsed, because parsing can take seconds.
@@ -27,8 +27,8 @@ from typing import TYPE_CHECKING, Any
 from node.formats.document_types import build_standard_coding
 from node.formats.fhir.file_formats import GZIP, LOCAL_SYSTEM, PARTIAL, deceased_element, hl7_time_to_date
 from node.formats.fhir.patient_matching import is_placeholder_identifier
-from node.formats.hl7v2.segments import split_segments
-from node.formats.text_extraction import PDF, ZIP, decode_text, from_base64
+from node.formats.hl7v2.charsets import CHARSET_SWITCH, HEXADECIMAL, UTF_8, Hl7File, decode_hexadecimal
+from node.formats.text_extraction import PDF, ZIP, from_base64
 from node.formats.xml_tree import ELEMENTS_MAX
 
 if TYPE_CHECKING:
@@ -62,40 +62,38 @@ _LABELS = {"AID": "HIV", "U": "N", "UC": "N", "RE": "R", "VR": "V"}
 _SYSTEMS = {"LN": "http://loinc.org", "SCT": "http://snomed.info/sct", "I9": "ICD-9", "I9C": "ICD-9"}
 _SYSTEMS |= dict.fromkeys(("I10", "I10C"), "ICD-10")
 _WORD_MAX = 200
+_FORMATTING = r"\.(?i:br|ce|fi|nf|(?:sp|sk|in|ti) ?[+-]?[0-9]{0,9})"
+"""The commands of formatted text. ``.sk`` skips spaces. Each of the others begins a line."""
 _FILE_BEGINNINGS = (PDF, ZIP, GZIP, b"{\\rtf", b"<?xml", b"<Clin", b"\xff\xd8\xff", b"\x89PNG", b"II*\0", b"MM\0*")
 
 
-def hl7_to_resources(text: str) -> list[Json]:
-    """Return a resource for each message of a file. Raises the same errors as ``split_messages``."""
-    with translate_parser_errors():
-        return [Hl7Message(each).resource() for each in split_messages(text)]
+def hl7_to_resources(content: bytes) -> list[Json]:
+    """Return a resource for each message of a file. Raises the same errors as ``parse_messages``."""
+    file = Hl7File.of(content)
+    if file.resources is None:
+        with translate_parser_errors():
+            file.resources = [each.resource() for each in parse_messages(file)]
+    return file.resources
 
 
-def decode_hl7(content: bytes) -> str:
-    """Decode a file of messages. Many senders state a wrong MSH-18, so it counts only if the bytes are no UTF-8."""
-    with suppress(UnicodeDecodeError):
-        content.decode()
-        return decode_text(content).lstrip()
-    stated = re.search(rb"\|8859/([2-9]|1[013-6])\b", content[:2048])
-    return (content.decode(f"iso8859-{int(stated[1])}", "replace") if stated else decode_text(content)).lstrip()
-
-
-def split_messages(text: str) -> list[str]:
-    """Return the messages of a file. Its lines may end in any way, and it may be a batch.
+def parse_messages(content: bytes) -> Iterator["Hl7Message"]:
+    """Parse the messages of a file one by one. Its lines may end in any way, and it may be a batch.
 
     Raises:
         ValueError: it is damaged, or too large.
     """
+    file = Hl7File.of(content)
+    text = file.text
     if sum(map(text.count, "\r\n|")) > ELEMENTS_MAX:
         raise ValueError(f"HL7 version 2 with more than {ELEMENTS_MAX} fields")
-    messages = split_segments(text)
-    if not messages:
+    if not file.messages:
         raise ValueError("HL7 version 2 without a message")
-    if any(len(segments) == 1 for segments in messages):
+    if any(len(segments) == 1 for segments, _ in file.messages):
         raise ValueError("HL7 version 2 with only a header, or without line ends")
-    if sum(map(text.count, {"\r", "\n", *(each for segments in messages for each in segments[0][3:8])})) > ELEMENTS_MAX:
+    separators = {"\r", "\n", *(each for segments, _ in file.messages for each in segments[0][3:8])}
+    if sum(map(text.count, separators)) > ELEMENTS_MAX:
         raise ValueError(f"HL7 version 2 with more than {ELEMENTS_MAX} fields")
-    return [*map("\r".join, messages)]
+    return (Hl7Message("\r".join(segments), encoding) for segments, encoding in file.messages)
 
 
 def require_size_limits(messages: Sequence[str]) -> None:
@@ -118,9 +116,14 @@ def translate_parser_errors() -> Iterator[None]:
 
 
 class Hl7Message:
-    """One parsed HL7 v2 message."""
+    """One parsed HL7 v2 message.
 
-    def __init__(self, text: str) -> None:
+    Attributes:
+        switches_charset: it has an escape that changes the character set, and that its decoding has not followed.
+    """
+
+    def __init__(self, text: str, encoding: str = UTF_8) -> None:
+        """Its hexadecimal escapes are in ``encoding``."""
         require_size_limits([text])
         import hl7
 
@@ -132,7 +135,13 @@ class Hl7Message:
         self._sub = sub
         self._has_escapes = escape in text[8:]
         self._escaped = {"F": field, "S": component, "R": repetition, "E": escape, "T": sub, "H": "", "N": ""}
-        self._escape = re.compile(f"{re.escape(escape)}([.A-Z][\\w +-]{{0,200}}){re.escape(escape)}")
+        if text[8:9] != field:  # Since version 2.7, a fifth character marks a truncated value.
+            self._escaped["P"] = text[8:9]
+        self._encoding = encoding
+        mark = re.escape(escape)
+        names = f"[{''.join(self._escaped)}]|{_FORMATTING}"
+        self._escape = re.compile(f"{mark}({names}){mark}|(?:{mark}{HEXADECIMAL}{mark})+")
+        self.switches_charset = bool(re.search(f"{mark}(?:{CHARSET_SWITCH}){mark}", text))
 
     def resource(self) -> Json:
         """Return a DiagnosticReport for results, a Composition for a letter, and a Basic for any other message."""
@@ -247,6 +256,10 @@ class Hl7Message:
         """Yield the components of a field, for each repetition in each segment with a name."""
         return (parts for segment in self._named(name) for parts in self._field(segment, field_number))
 
+    def leading_subcomponents(self, name: str, field_number: int) -> Iterator[list[str]]:
+        """Like ``all``, with only the first subcomponent of the first component. An escaped ``&`` separates nothing."""
+        return (parts for each in self._named(name) for parts in self._field(each, field_number, is_cut=True))
+
     def first(self, name: str, field_number: int) -> str:
         """Return the first component of such a field; empty if there is none."""
         return next((parts[0] for parts in self.all(name, field_number)), "")
@@ -262,23 +275,24 @@ class Hl7Message:
     def _value(self, segment: "hl7.Segment", field_number: int) -> str:
         return next((parts[0] for parts in self._field(segment, field_number)), "")
 
-    def _field(self, segment: "hl7.Segment", field_number: int) -> Iterator[list[str]]:
+    def _field(self, segment: "hl7.Segment", field_number: int, *, is_cut: bool = False) -> Iterator[list[str]]:
         """Yield each repetition of a field as its components: at least six, and the missing ones empty."""
         if field_number >= len(segment):
             return
         for repetition in segment[field_number]:
             parts = [repetition] if isinstance(repetition, str) else [str(each) for each in repetition]
             if any(parts):
+                if is_cut:
+                    parts[0] = parts[0].partition(self._sub)[0]
                 if self._has_escapes:
                     parts = [self._escape.sub(self._unescaped, each) for each in parts]
                 yield [*map(str.strip, parts), *[""] * (6 - len(parts))]
 
     def _unescaped(self, found: re.Match[str]) -> str:
-        # The library's own function logs the field if it does not know an escape, and repeats ``\.sp`` without a limit.
-        if found[1].startswith("X"):
-            with suppress(ValueError):
-                return bytes.fromhex(found[1][1:]).decode("latin-1")
-        return self._escaped.get(found[1], "\n")
+        # The library's own function drops and logs what it does not know, and repeats ``\.sp`` without a limit.
+        if found[1] is None:
+            return decode_hexadecimal(found[0], self._encoding)
+        return self._escaped.get(found[1], " " if found[1].lower().startswith(".sk") else "\n")
 
 
 def decode_encapsulated_data(components: list[str]) -> bytes:

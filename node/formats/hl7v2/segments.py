@@ -1,6 +1,7 @@
 """Splits a file or an MLLP frame into messages and segments. Every reader of HL7 version 2 uses this one rule."""
 
 import re
+from collections.abc import Iterator
 
 _ENVELOPE = ("FHS", "BHS", "BTS", "FTS")
 _OTHER_LINE_ENDS = "\n\x0b\x1c"
@@ -8,6 +9,8 @@ _BEFORE_NAME = " \t\ufeff\xef\xbb\xbf"
 """Indentation, and a byte order mark: decoded, or byte for byte."""
 _HEADER = re.compile(r"MSH[^\w\s]{4}")
 """With its separators, because a line of text may begin with a gene such as MSH2."""
+_HEADER_LINE = re.compile(rb"MSH[^\w\s]{4}[^\r\n\x0b\x1c]*")
+_INDENTATION_MAX = 256
 _NAME = re.compile(r"[A-Z][A-Z0-9]{2}")
 _WITH_TEXT = ("NTE", "OBX")
 _AFTER_TEXT = (
@@ -19,7 +22,10 @@ _AFTER_TEXT = (
 
 
 def split_segments(text: str) -> list[list[str]]:
-    """Return the segments of each message. Lines may end in any way, and some senders break a long field into lines."""
+    """Return the segments of each message. Lines may end in any way, and some senders break a long field into lines.
+
+    An ADD segment continues the one before it. After MSH, it continues another message, and stays a segment.
+    """
     for line_end in _OTHER_LINE_ENDS:
         text = text.replace(line_end, "\r")
     messages = list[list[list[str]]]()
@@ -33,9 +39,11 @@ def split_segments(text: str) -> list[list[str]]:
             continue
         elif not _begins_segment(line, segment, separator, previous=messages[-1][-1][0]):
             _continue_text(messages[-1], line)
+        elif segment.startswith(f"ADD{separator}") and len(messages[-1]) > 1:
+            messages[-1][-1].append(f"\r{segment[4:]}")  # No line has a carriage return, so that marks the joint.
         elif not segment.startswith(_ENVELOPE):
             messages[-1].append([segment])
-    return [["\n".join(lines) for lines in segments] for segments in messages]
+    return [["\n".join(lines).replace("\n\r", "") for lines in segments] for segments in messages]
 
 
 def _continue_text(segments: list[list[str]], line: str) -> None:
@@ -58,6 +66,15 @@ def _begins_segment(line: str, unindented: str, separator: str, *, previous: str
 def segments_of(message: bytes) -> list[bytes]:
     """Return the segments of a message byte for byte, whatever its character set. There are none without MSH."""
     return [each.encode("latin-1") for segments in split_segments(message.decode("latin-1")) for each in segments]
+
+
+def find_header_lines(content: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield where each line with a header begins, and that line without its indentation."""
+    for found in _HEADER_LINE.finditer(content):
+        start = max(found.start() - _INDENTATION_MAX, 0)
+        before = content[start : found.start()].rstrip(b" \t\xef\xbb\xbf")
+        if before[-1:] in f"\r{_OTHER_LINE_ENDS}".encode():
+            yield start + len(before), found[0]
 
 
 def find_headers(frame: bytearray) -> list[int]:

@@ -40,6 +40,7 @@ from node.hospital.ehr.fhir.workers import FullSyncWorker, PeriodicSyncWorker, P
 from node.hospital.ehr.gaps import ChartGapExchange
 from node.hospital.ehr.hl7.adt import AdtCleanupWorker, AdtHandler
 from node.hospital.ehr.hl7.describer import MessageDescriber
+from node.hospital.ehr.hl7.encodings import SenderEncodingWorker
 from node.hospital.ehr.hl7.feed_log import FeedLog
 from node.hospital.ehr.hl7.feed_log_file import FeedLogFile
 from node.hospital.ehr.hl7.inbox import Hl7Inbox
@@ -190,7 +191,9 @@ class EhrConnector:
         index.on_change = parked.check_mrns
         self.workers += [parked, inbox] if self.system else []
         self.unprocessed = UnprocessedMessageEffects(context, settings, inbox, parked, self.messages, index, self.pulls)
-        self.admissions = receiver = Hl7Receiver(context, settings, describer, inbox, progress, feed_log)
+        self.encodings = encodings = SenderEncodingWorker(context, home, settings, ingest, progress)
+        self.workers += [encodings] if settings.mllp != "off" else []
+        self.admissions = receiver = Hl7Receiver(context, settings, describer, inbox, progress, feed_log, encodings)
         self.listener = MllpListener(settings.mllp_senders, receiver.handle_message, context.wall_ms)
 
     def _connect_index(

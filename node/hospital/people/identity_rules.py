@@ -15,7 +15,7 @@ from typing import Literal, NamedTuple
 
 from msgspec.structs import replace
 
-from node.formats.fhir.patient_matching import KEPT_MAX, Demographics, is_within_edits, name_tokens
+from node.formats.fhir.patient_matching import KEPT_MAX, DeletablePart, Demographics, is_within_edits, name_tokens
 
 LinkGrade = Literal["match", "possible", "distinct", "ended"]
 """One person, perhaps one person, two people; or one chart has lost its MRNs to another."""
@@ -165,9 +165,11 @@ def fill_missing_traits(current: Demographics, new: Demographics) -> Demographic
     )
 
 
-def apply_demographics_update(current: Demographics, new: Demographics) -> Demographics:
+def apply_demographics_update(
+    current: Demographics, new: Demographics, deleted: frozenset[DeletablePart] = frozenset()
+) -> Demographics:
     """Return demographics after an accepted update. The replaced name and birth date still find the patient."""
-    person = replace(current, former=(), earlier=()).updated(new)
+    person = replace(current.without(deleted), former=(), earlier=()).updated(new)
     # "Baby Girl" has no tokens, and is replaced only by a name.
     person = replace(person, given=person.given or (current.given if new.family in ("", current.family) else ""))
     former = (each for each in (*current.former, *person.former) if each != person.family)

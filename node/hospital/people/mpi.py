@@ -26,7 +26,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from caretrace.protocol.treatment import Reason
-from node.formats.fhir.patient_matching import KEPT_MAX, Demographics, name_tokens
+from node.formats.fhir.patient_matching import KEPT_MAX, DeletablePart, Demographics, name_tokens
 from node.hospital.people.deaths import UNKNOWN_SOURCE, DeathReport, DeathStatement
 from node.hospital.people.identity_rules import (
     LinkGrade,
@@ -128,6 +128,7 @@ class DemographicsReceived(Struct, frozen=True, kw_only=True):
         may_hold: False within a merge, where the survivor may differ from the chart's person.
         on_file: whether the name and birth date are among those of earlier deliveries, or contradict them all.
         describes_another: another entry has this name and birth date.
+        deleted: the parts that its sender has removed. A part that is merely missing stays.
     """
 
     mrn: str
@@ -139,6 +140,7 @@ class DemographicsReceived(Struct, frozen=True, kw_only=True):
     may_hold: bool = True
     on_file: Literal["", "known", "contradicted"] = ""
     describes_another: bool = False
+    deleted: frozenset[DeletablePart] = frozenset()
 
     def is_older_than(self, time_s: int) -> bool:
         """Tell whether it has arrived late. A report without an event time counts as current."""
@@ -303,7 +305,7 @@ def _report_patient(entry: MpiEntry, event: DemographicsReceived) -> MpiTransiti
     elif is_overlay or (event.is_read and event.person.version in entry.person.earlier):
         return _release_mrn(entry)
     else:
-        person = apply_demographics_update(entry.person, real)
+        person = apply_demographics_update(entry.person, real, event.deleted)
         baseline = state.baseline
     # Without a birth date, a name may be an alias that no list has.
     baseline = fill_missing_traits(

@@ -6,7 +6,7 @@ import msgspec
 from starlette.responses import Response
 
 from node.formats.fhir.elements import operation_outcome
-from node.formats.fhir.file_formats import as_utf8
+from node.formats.text_extraction import decode_stored
 from node.hospital.access_log.ingest import (
     EVENTS,
     Receipt,
@@ -48,7 +48,7 @@ def is_audit_event_bundle(body: bytes, media_type: str) -> bool:
     if "xml" in media_type.lower():
         return True
     try:
-        entries = msgspec.json.decode(as_utf8(body)[0], type=_Bundle).entry
+        entries = msgspec.json.decode(decode_stored(body), type=_Bundle).entry
     except (ValueError, RecursionError):
         return False  # The handler of other Bundles names the flaw.
     return {each.resource.resource_type for each in entries} == {"AuditEvent"}

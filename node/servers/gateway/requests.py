@@ -34,6 +34,7 @@ from typing_extensions import override
 
 from caretrace.keys.did import is_did
 from caretrace.protocol.ids import DIGIT, IdKind
+from caretrace.text import EncodingError, decode_text
 from node.formats.analysis.classification import is_entered_in_error
 from node.formats.analysis.identity_keys import RECORD_URN, without_version
 from node.formats.fhir.elements import (
@@ -47,7 +48,6 @@ from node.formats.fhir.elements import (
     values_at,
     without_empty_elements,
 )
-from node.formats.fhir.file_formats import as_utf8
 from node.formats.fhir.search import PAGE
 from node.hospital.sso.schemas import Configuration, Who
 from node.servers.api.responses import FHIR_MEDIA_TYPE, FHIR_PATH, ProblemError, message_for_code
@@ -103,10 +103,15 @@ def parse_request_resource(content: bytes, kind: str = "") -> Resource:
     """
     try:
         found = json.loads(
-            as_utf8(content)[0], parse_float=Decimal, parse_constant=_no_number, object_pairs_hook=reject_duplicate_keys
+            decode_text(content),
+            parse_float=Decimal,
+            parse_constant=_no_number,
+            object_pairs_hook=reject_duplicate_keys,
         )
     except FhirError as error:
         raise ProblemError(400, error.code, str(error), field=error.field) from None
+    except EncodingError as error:
+        raise ProblemError(400, "request.invalid", f"the body cannot be read: {error}. Send FHIR in UTF-8") from None
     except (ValueError, RecursionError) as error:
         raise ProblemError(400, "request.invalid", f"the body is not JSON: {str(error)[:200]}") from None
     stated = found.get("resourceType") if isinstance(found, dict) else None

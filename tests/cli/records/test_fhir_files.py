@@ -21,7 +21,7 @@ def bundle(*resources: dict[str, Any]) -> str:
     return json.dumps({"resourceType": "Bundle", "type": "searchset", "entry": entries}, ensure_ascii=False)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
 def test_a_file_is_read_in_its_encoding_and_sealed_as_utf_8(tmp_path: Path, encoding: str) -> None:
     path = tmp_path / "b.json"
     path.write_bytes(bundle(PATIENT, HAY_FEVER).encode(encoding))
@@ -29,7 +29,7 @@ def test_a_file_is_read_in_its_encoding_and_sealed_as_utf_8(tmp_path: Path, enco
     read = read_patient_bundle(path)
 
     assert [json.loads(each.content) for each in read.resources] == [HAY_FEVER]
-    assert ["Windows-1252" in note for note in read.notes] == ([True] if encoding == "cp1252" else [])
+    assert not read.notes
 
 
 def test_lines_of_a_bulk_export_are_read_alone_and_as_a_folder(tmp_path: Path) -> None:

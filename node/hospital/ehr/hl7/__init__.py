@@ -4,6 +4,7 @@
 |---|---|
 | ``mllp`` | reads the frames of a connection. ``mllp_tls`` checks its sender's certificate |
 | ``receiver`` | has ``describer`` check a message, puts it into the inbox, and acknowledges it |
+| ``encodings`` | applies the encoding that is set for its sender, and writes that setting after an upgrade |
 | ``inbox`` | carries out, retries and parks messages. ``inbox_store`` has its rows, and ``inbox_queue`` their order |
 | ``moved_visits`` | withholds the messages of a visit that has moved to another patient |
 | ``parked`` | decides when a parked message is tried again. ``mismatches`` asks the registration desk |

@@ -163,6 +163,7 @@ class AdtHandler:
             elif each.kind in ("MR", "MRN", "PI") and own.isdisjoint(each.authorities):
                 listed += [{"system": name, "value": each.value, "type": MRN_TYPE} for name in each.authorities]
         report = self._index.store.report_of(mrn, stated.resource | {"identifier": listed})
+        report = replace(report, deleted=stated.deleted)
         is_alias = stated.is_unidentified
         return replace(report, real=replace(report.real, given="", family="", birth_date="")) if is_alias else report
 

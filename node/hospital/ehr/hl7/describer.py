@@ -3,7 +3,8 @@
 The *entry* is what the inbox knows without reading the message (``InboxEntry``). A message has one of four fates:
 
 * It is whole and has this hospital's MRNs, and waits for its turn.
-* It has no such MRN, so it is *unusable* for now. It is kept whole, and *parked*: set aside until something changes.
+* It has no such MRN, or contradicts its encoding, so it is *unusable* for now. It is kept whole, and *parked*: set
+  aside until something changes.
 * It is damaged, cut or unsupported, so unusable too. If it protects a patient, or names one and has content that would
   be stored, its beginning is kept and parked, so that readers get a gap.
 * Otherwise, or if it is for training, it is refused and nothing is kept.
@@ -15,6 +16,7 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from node.formats.fhir.patient_matching import Demographics
+from node.formats.hl7v2.charsets import Hl7File
 from node.formats.hl7v2.content import possible_types, reports_wrong_patient
 from node.formats.hl7v2.events import (
     Hl7Patient,
@@ -25,7 +27,8 @@ from node.formats.hl7v2.events import (
     salvage_patients,
 )
 from node.hospital.ehr.hl7.adt import RELATING_EVENTS, AdtHandler
-from node.hospital.ehr.hl7.errors import INVALID, NO_MRN, Hl7MessageError
+from node.hospital.ehr.hl7.encodings import encoding_error, read_in_senders_encoding
+from node.hospital.ehr.hl7.errors import ENCODING, INVALID, NO_MRN, Hl7MessageError
 from node.hospital.ehr.hl7.inbox_store import InboxEntry, MessageFailure
 from node.hospital.ehr.hl7.message_store import message_name
 from node.hospital.ehr.hl7.unusable import UnusableMessage, name_without_files
@@ -62,7 +65,12 @@ class MessageDescriber:
         self._handler = handler
         self._index_store = index_store
         self.forms = index_store.opt_outs.forms
+        self.sender_encodings = settings.sender_encodings
         self._takes_tests = is_test_network or settings.mllp_test_messages
+
+    def decode(self, message: bytes) -> Hl7File:
+        """Return a message in its sender's encoding. The inbox keeps it as it was sent: the setting may change."""
+        return read_in_senders_encoding(message, self._settings)
 
     def describe(self, message: bytes, fault: str = "") -> tuple[InboxEntry, bytes]:
         """Return the entry of a message, which is parked if it is unusable, and what the inbox keeps of it.
@@ -78,7 +86,7 @@ class MessageDescriber:
         if fault:
             return self._describe_unusable(UnusableMessage(fault, message), is_cut=True)
         try:
-            return self._describe_whole(message), message
+            return self._describe_whole(self.decode(message)), message
         except (ValueError, Hl7MessageError) as error:
             return self._describe_unusable(UnusableMessage(str(error), message), is_cut=False)
 
@@ -111,7 +119,7 @@ class MessageDescriber:
                     mrns.update(filter(None, map(self._index_store.own_mrn, patient.mrns)))
         return sorted(mrns)
 
-    def _describe_whole(self, message: bytes) -> InboxEntry:
+    def _describe_whole(self, message: Hl7File) -> InboxEntry:
         notice = parse_hl7_event(message, self.forms)
         entry = self._build_entry(message, notice.kind, notice.event, notice.fingerprint)
         try:
@@ -121,6 +129,9 @@ class MessageDescriber:
                 raise
             # All of it is kept, because the usual cause is a wrong setting.
             return self._park(entry, notice.subjects, MessageFailure(NO_MRN, str(error), "refused"))
+        if message.fault:
+            failure = MessageFailure(ENCODING, str(encoding_error(message)), "refused")
+            entry = self._park(entry, notice.subjects, failure)
         return replace(
             entry,
             mrns=mrns,

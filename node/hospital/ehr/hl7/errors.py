@@ -9,6 +9,9 @@ from node.hospital.vault.errors import VaultError
 INVALID = "source.message_invalid"
 # None of its identifiers is an MRN of this hospital.
 NO_MRN = "source.message_no_number"
+# It contradicts its MSH-18, or the encoding that is set for its sender.
+ENCODING = "source.message_encoding"
+UNUSABLE = (INVALID, NO_MRN, ENCODING)
 # Its MRN has no chart, and cannot get one yet.
 NO_CHART = "patient.unknown"
 # Its content is not stored, and the node no longer has it.

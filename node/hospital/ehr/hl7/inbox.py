@@ -29,9 +29,11 @@ import trio
 from msgspec.structs import replace
 from typing_extensions import override
 
+from node.formats.hl7v2.charsets import Hl7File
 from node.formats.hl7v2.events import Hl7Event, parse_hl7_event, salvage_event_s, salvage_patients
 from node.hospital.ehr.hl7.adt import AdtHandler
 from node.hospital.ehr.hl7.describer import MessageDescriber
+from node.hospital.ehr.hl7.encodings import encoding_error
 from node.hospital.ehr.hl7.errors import (
     DISCARDED,
     INVALID,
@@ -328,8 +330,16 @@ class Hl7Inbox(SingleJobWorker):
         return outcome
 
     def _read(self, entry: InboxEntry) -> tuple[Hl7Event, bytes] | None:
-        message = self.store.message(entry)
-        return (parse_hl7_event(message, self._describer.forms), message) if message else None
+        if (message := self.message(entry)) is None:
+            return None
+        if message.fault:  # It was accepted under another setting, or by an earlier release.
+            raise encoding_error(message)
+        return parse_hl7_event(message, self._describer.forms), message
+
+    def message(self, entry: InboxEntry) -> Hl7File | None:
+        """Return the message of an entry in its sender's encoding; None if it was erased. This blocks."""
+        stored = self.store.message(entry)
+        return self._describer.decode(stored) if stored else None
 
     async def _describe_again(self, entry: InboxEntry) -> InboxEntry:
         """Find the patients of a message that was unusable. Raise ``Hl7MessageError`` if it still is."""

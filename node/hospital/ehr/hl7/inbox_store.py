@@ -8,7 +8,7 @@ from typing import Literal
 from msgspec import Struct
 
 from node.formats.fhir.mrn import normalise_mrn
-from node.hospital.ehr.hl7.errors import INVALID, NO_MRN
+from node.hospital.ehr.hl7.errors import UNUSABLE
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError
 from node.hospital.vault.store import deferred_fsync
@@ -69,8 +69,8 @@ class InboxEntry(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def is_unusable(self) -> bool:
-        """Whether it is parked because it is damaged, or has no MRN of this hospital."""
-        return self.failure is not None and self.failure.code in (INVALID, NO_MRN)
+        """Whether it is parked because it is damaged, is in another encoding, or has no MRN of this hospital."""
+        return self.failure is not None and self.failure.code in UNUSABLE
 
     @property
     def restricts_reads(self) -> bool:

@@ -55,7 +55,7 @@ class MessageMismatchReview:
     def _mismatch_in(self, entry: InboxEntry) -> MismatchedMessages | None:
         store = self._index_store
         try:
-            message = self._inbox.store.message(entry)
+            message = self._inbox.message(entry)
         except (RowDamagedError, DataKeyDamagedError):
             return None  # It stays in the operator's list, and a retry names the damage.
         known = next((each for each in map(store.load, entry.mrns) if each.chart), None)

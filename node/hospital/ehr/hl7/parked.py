@@ -12,7 +12,7 @@ from typing_extensions import override
 
 from node.hospital.ehr.fhir.sync import ChartSynchroniser
 from node.hospital.ehr.hl7.describer import MessageDescriber, person_keys
-from node.hospital.ehr.hl7.errors import DISCARDED, INVALID, NO_CHART, NO_MRN, report_feed_problem
+from node.hospital.ehr.hl7.errors import DISCARDED, NO_CHART, UNUSABLE, report_feed_problem
 from node.hospital.ehr.hl7.inbox import Hl7Inbox
 from node.hospital.ehr.hl7.inbox_store import InboxEntry
 from node.hospital.ehr.progress import SyncStateStore, make_sync_problem
@@ -106,10 +106,11 @@ class ParkedMessageWorker(Worker[str]):
         registrar = self._index_store.registrar
         objection = await in_thread(registrar.objections.find, mrns)
         found = people and await in_thread(self._describer.mrns_of_people, people, reads_only=True)
-        return hash(repr((entries, found, obstacles, objection, await in_thread(registrar.is_forgotten, mrns))))
+        is_forgotten = await in_thread(registrar.is_forgotten, mrns)
+        return hash(repr((entries, found, obstacles, objection, is_forgotten, self._describer.sender_encodings)))
 
     def _has_expired(self, entry: InboxEntry) -> bool:
-        if entry.failure is None or entry.failure.code not in (INVALID, NO_CHART, NO_MRN):
+        if entry.failure is None or entry.failure.code not in (*UNUSABLE, NO_CHART):
             return False
         # If only this machine's clock jumps ahead, nothing expires.
         now_ms = min(self._context.wall_ms(), self._context.ledger.head.header.time_ms)

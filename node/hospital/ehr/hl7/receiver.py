@@ -11,7 +11,9 @@ from node.formats.hl7v2.ack import Hl7Rejection, build_ack
 from node.formats.hl7v2.events import control_id
 from node.formats.hl7v2.segments import split_frame
 from node.hospital.ehr.hl7.describer import MessageDescriber
+from node.hospital.ehr.hl7.encodings import SenderEncodingWorker
 from node.hospital.ehr.hl7.errors import (
+    ENCODING,
     DisconnectError,
     Hl7MessageError,
     clear_feed_problem,
@@ -45,6 +47,7 @@ class Hl7Receiver:
         inbox: Hl7Inbox,
         progress: SyncStateStore,
         feed_log: FeedLog,
+        encodings: SenderEncodingWorker,
     ) -> None:
         self._wall_ms = context.wall_ms
         self._settings = settings
@@ -52,6 +55,7 @@ class Hl7Receiver:
         self._inbox = inbox
         self._progress = progress
         self._feed_log = feed_log
+        self._encodings = encodings
         self.started_ms = context.wall_ms()
         self.received_count = 0
         self.received_ms: int | None = None
@@ -106,6 +110,8 @@ class Hl7Receiver:
             # This is little work, and the whole feed waits for it. So it goes before the messages in the inbox.
             with at_priority(Priority.READER):
                 entry, kept = await in_thread(self._describe, message, fault)
+                if entry.failure and entry.failure.code == ENCODING and await self._encodings.wait_for_upgrade():
+                    entry, kept = await in_thread(self._describe, message, fault)
                 is_new = await self._inbox.add(entry, kept)
         except BaseException as error:
             self._inbox.outcomes["refused"] += 1

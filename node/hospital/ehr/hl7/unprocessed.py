@@ -126,5 +126,5 @@ class UnprocessedMessageEffects:
         return (policy != "open" or entry.opts_out) and permit.consent == BY_TREATMENT
 
     def _misfiled_versions(self, chart: bytes, reports: Sequence[InboxEntry]) -> set[bytes]:
-        messages = filter(None, map(self._inbox.store.message, reports))
+        messages = filter(None, map(self._inbox.message, reports))
         return {version for each in messages for version in self._messages.misfiled_by(chart, each)}

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable, Iterator
 import msgspec
 
 from node.formats.analysis.identity_keys import REPLACED_TAG
-from node.formats.fhir.file_formats import as_utf8
 from node.formats.fhir.search import DOCUMENT
+from node.formats.text_extraction import decode_stored
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.fact_store import DeduplicationFactStore
 
@@ -62,7 +62,7 @@ def is_replaced(chart: IngestRecordLookup, record: str, counts: Callable[[str], 
 def as_superseded(content: bytes) -> bytes:
     """Return a DocumentReference in JSON with the status ``superseded``. For other content, return a bare one."""
     try:
-        elements = msgspec.json.decode(as_utf8(content)[0], type=dict[str, msgspec.Raw])
+        elements = msgspec.json.decode(decode_stored(content), type=dict[str, msgspec.Raw])
         meta = msgspec.json.decode(elements.get("meta", b"{}"), type=dict[str, msgspec.Raw])
         tags = msgspec.json.decode(meta.get("tag", b"[]"), type=list[msgspec.Raw])
     except (msgspec.DecodeError, ValueError, RecursionError):

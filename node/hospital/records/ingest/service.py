@@ -36,7 +36,7 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import TAGS_MAX
 from node.formats.analysis.classification import NOT_COMPARED, UNREAD, has_no_embedded_content, security_labels
-from node.formats.analysis.contents import embedded_documents_in
+from node.formats.analysis.contents import embedded_documents_in, starts_like_hl7v2
 from node.formats.analysis.identity_keys import (
     NO_IDENTITY_KEYS,
     NOT_STRICT,
@@ -47,7 +47,7 @@ from node.formats.analysis.identity_keys import (
 )
 from node.formats.analysis.large_files import LargeFileOutline
 from node.formats.conversion.dicom_studies import has_studies
-from node.formats.conversion.originals import is_convertible, parse_original
+from node.formats.conversion.originals import find_encoding_fault, is_convertible, parse_original
 from node.formats.conversion.settings import NO_SETTINGS, ConversionSettings
 from node.formats.fhir.elements import URI_SYSTEM
 from node.formats.fhir.file_formats import (
@@ -233,7 +233,7 @@ class IngestService:
         return self._large if size_bytes > SMALL_BYTES_MAX else nullcontext()
 
     async def _read(self, entry: IngestEntry) -> IngestItem:
-        delivery = await in_thread(_parsed, entry, self._components.held.conversion_settings)
+        delivery = await in_thread(_parsed_new, entry, self._components.held.conversion_settings)
         return changed(delivery, warnings=await self._require_own(delivery.about.patient, delivery.resource))
 
     async def _require_own(self, patient: bytes, resource: dict[str, Any] | None) -> tuple[str, ...]:
@@ -253,11 +253,11 @@ class IngestService:
         content = entries[0].delivery.content
         # For a single result, the change of thread would cost more than the work.
         if len(entries) == 1 and len(content) <= QUICK_BYTES_MAX and content.startswith(b"{"):
-            delivery = _parsed(entries[0])
+            delivery = _parsed_new(entries[0])
             if delivery.resource and has_no_embedded_content(delivery.resource):
                 return await in_thread(self._check_patient, [delivery]) if _needs_check(delivery) else [delivery]
         settings = self._components.held.conversion_settings
-        return await in_thread(lambda: self._check_patient([_parsed(each, settings) for each in entries]))
+        return await in_thread(lambda: self._check_patient([_parsed_new(each, settings) for each in entries]))
 
     def _check_patient(self, parsed: Sequence[IngestItem]) -> list[IngestItem]:
         """Return deliveries with the warnings about their patient, whose rows are read once. This blocks."""
@@ -635,6 +635,19 @@ def _stated_mrns(patient: bytes, resource: dict[str, Any]) -> Sequence[str]:
     """Return the identifiers by which a resource names its patient; none if it only has this patient's DID."""
     identifiers = patient_identifiers_in(resource)
     return () if identifiers == (f"{URI_SYSTEM}|{encode_did(patient)}",) else identifiers
+
+
+def _parsed_new(entry: IngestEntry, settings: ConversionSettings = NO_SETTINGS) -> IngestItem:
+    """Refuse clinical content whose encoding would have to be guessed. Any other file is stored as it is."""
+    delivery = _parsed(entry, settings)
+    data = (delivery.resource or {}).get("data")
+    is_clinical = starts_like_hl7v2(data) if isinstance(data, bytes) else delivery.resource is not None
+    content = data if isinstance(data, bytes) else delivery.content
+    if is_clinical and entry.system != EHR_SYSTEM and (fault := find_encoding_fault(content)):
+        hint = "save it as UTF-8, or name its encoding: caretrace record import FILE --encoding windows-1252"
+        detail = f"the file cannot be read: {fault}"
+        raise IngestError(IngestErrorKind.INVALID, "request.invalid", detail, field="content", hint=hint)
+    return delivery
 
 
 def _parsed(entry: IngestEntry, settings: ConversionSettings = NO_SETTINGS) -> IngestItem:

@@ -37,7 +37,7 @@ from caretrace.protocol.record import (
 from caretrace.protocol.transaction import joint_ids
 from node.formats.analysis.classification import sort_strictest_first
 from node.formats.analysis.identity_keys import new_content_hasher
-from node.formats.fhir.file_formats import as_utf8
+from node.formats.text_extraction import decode_stored
 from node.hospital.member.batching import RequestBatcher
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
@@ -640,7 +640,7 @@ _BY_NEXT = ValueFamily(
 def as_entered_in_error(content: bytes) -> bytes:
     """Return a resource in JSON with the status "entered in error". For any other content, return a line of text."""
     try:
-        elements = msgspec.json.decode(as_utf8(content)[0], type=dict[str, msgspec.Raw])
+        elements = msgspec.json.decode(decode_stored(content), type=dict[str, msgspec.Raw])
         kind = msgspec.json.decode(elements["resourceType"], type=str)
     except (msgspec.DecodeError, ValueError, KeyError, RecursionError):
         kind = "Binary"

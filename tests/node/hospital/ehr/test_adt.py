@@ -199,7 +199,7 @@ async def test_an_admission_registers_nobody_against_the_setting_or_an_objection
     [
         (message("ADT^A04^ADT_A01", UNA.replace("5007", "77^^^AOK^SN~5007")).replace("\r", "\r\n"), "utf-8"),
         (message("ADT^A01", UNA.replace(OWN, "^^^KIS^PI"), header="P|2.3||||||8859/1"), "latin-1"),
-        (message("ADT", "EVN|A01", UNA.replace(OWN, ""), header="P|2.1").replace("\r", "\n"), "cp1252"),
+        (message("ADT", "EVN|A01", UNA.replace(OWN, ""), header="P|2.1").replace("\r", "\n"), "utf-8"),
         (message("ADT^A01", UNA, "OBX|1|ED|||" + "A" * 1_000_000).replace("|", "#").replace("^", "$"), "utf-8"),
         (message("ADT^A01", UNA.replace(OWN, "^^^KIS^mrn")), "utf-8"),
     ],

@@ -48,7 +48,7 @@ DEFECTS = {
     "a comment in lines": (lambda each: each + b"NTE|1||History:\rPID treated in 2019\rMSH2 intact\r", "fact"),
     "a byte order mark": (lambda each: BOM + each, "fact"),
     "indented segments": (replacing(b"\r", b"\r  "), "fact"),
-    "a street in code page 850": (replacing(b"Elm", "Mühlen".encode("cp850")), "fact"),
+    "a street in code page 850": (replacing(b"Elm", "Mühlen".encode("cp850")), "gap"),
     "a batch": (lambda each: b"BHS|^~\\&\r" + APPOINTMENT + each + b"BTS|2\r", "fact"),
     "another authority": (from_laboratory, "gap"),
     "a large PDF": (lambda each: each + b"OBX|9|ED|||" + b"A" * 2 * FRAME_BYTES_MAX, "gap"),
