@@ -35,6 +35,7 @@ from node.hospital.records.store.held_records import (
 )
 from node.hospital.records.store.identity_index import FACTS, VersionDeduplicationFacts
 from node.hospital.records.store.part_links import store_whole_part_links
+from node.hospital.records.store.twins import RestrictedTwins
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.store import CustodyStore, StorePaths
 from node.ledger.contracts.entries import PEOPLE, RECORDS
@@ -80,7 +81,9 @@ class Chart:
         self.misfiled = set[bytes]()
 
     def reader(self) -> DerivedRestrictionReader:
-        return DerivedRestrictionReader(self.state, "north", self.keys, self.misfiled.__contains__)
+        return DerivedRestrictionReader(
+            self.state, "north", self.keys, self.misfiled.__contains__, lambda *_: RestrictedTwins()
+        )
 
     def facts_of(self, version: bytes) -> RecordFacts:
         known = OffLedgerRecordFactsReader(self.state, self.keys, "north").known(version)

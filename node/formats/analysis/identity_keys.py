@@ -18,7 +18,7 @@ from datetime import UTC, datetime
 from decimal import MAX_PREC, Context
 from hashlib import blake2b
 from itertools import islice
-from typing import Any, Literal, Protocol
+from typing import Any, Literal, NamedTuple, Protocol
 from urllib.parse import unquote
 from xml.sax.saxutils import quoteattr
 
@@ -456,6 +456,37 @@ def deduplication_keys_of_content(
     return structs.replace(facts, content=new_content_hasher(content).hexdigest()) if is_converted else facts
 
 
+class SubjectMatter(NamedTuple):
+    """What a resource is about, when and where. ``DeduplicationKeys`` explains the fields."""
+
+    codes: frozenset[str]
+    systems: frozenset[str]
+    words: frozenset[str]
+    day: str
+    moment: str
+    where: tuple[str, str, str]
+    medicine: str
+
+
+def subject_matter_of(resource: Json) -> SubjectMatter:
+    """Return what a resource is about, whatever its elements contain."""
+    time = _time(resource)
+    concept, medicine = _concept(resource)
+    codings = [each for each in values_at(concept, "coding") if isinstance(each, dict)][:NAMES_MAX]
+    coded = [(str(each.get("system", "")), each["code"]) for each in codings if each.get("code")]
+    words = (concept.get("text"), *(each.get("display") for each in codings))
+    specimen, site, method = (_place(next(values_at(resource, name), None)) for name in _PLACES)
+    return SubjectMatter(
+        codes=_set(*(f"{of}|{code}" for of, code in coded)),
+        systems=frozenset(of for of, _ in coded),
+        words=_set(*(" ".join(str(word).casefold().split()) for word in words if word)),
+        day=time[:10],
+        moment=_moment(time),
+        where=(specimen, site, method),
+        medicine=medicine,
+    )
+
+
 def deduplication_keys_of(resource: Json, system: str = "", url: str = "") -> DeduplicationKeys:
     """Return the identity keys of a resource, whatever its elements contain."""
     kind = str(resource["resourceType"])
@@ -473,14 +504,10 @@ def deduplication_keys_of(resource: Json, system: str = "", url: str = "") -> De
     withdrawn = is_entered_in_error(resource)
     number = str(meta.get("versionId", ""))
     updated = _moment(meta.get("lastUpdated"))
-    time = _time(resource)
-    concept, medicine = _concept(resource)
+    subject = subject_matter_of(resource)
     inserted = next(_inserted_for(_contained_medicine(resource)), "")
-    codings = [each for each in values_at(concept, "coding") if isinstance(each, dict)][:NAMES_MAX]
-    coded = [(str(each.get("system", "")), each["code"]) for each in codings if each.get("code")]
-    words = (concept.get("text"), *(each.get("display") for each in codings))
-    specimen, site, method = (_place(next(values_at(resource, name), None)) for name in _PLACES)
     return DeduplicationKeys(
+        **subject._asdict(),
         content=content,
         type=kind,
         holds=frozenset(islice(_held(resource), NAMES_MAX)),
@@ -490,13 +517,7 @@ def deduplication_keys_of(resource: Json, system: str = "", url: str = "") -> De
         numbers=_numbers(listed, address) or _numbers(master, address),
         names=_set(address.name, url, *listed, *master, *cda_replacement_keys(resource)),
         claims=claims | _set(RECORD_URN + own_id if own_id.startswith(IdKind.RECORD.prefix) else ""),
-        codes=_set(*(f"{of}|{code}" for of, code in coded)),
-        systems=frozenset(of for of, _ in coded),
-        words=_set(*(" ".join(str(word).casefold().split()) for word in words if word)),
-        day=time[:10],
-        moment=_moment(time),
-        recorded="" if time else str(next(filter(None, map(resource.get, _RECORDED)), ""))[:10],
-        where=(specimen, site, method),
+        recorded="" if subject.day else str(next(filter(None, map(resource.get, _RECORDED)), ""))[:10],
         details=_digest(details)[0] if details else "",
         value=_digest(values)[0] if values else "",
         updated=updated,
@@ -514,7 +535,6 @@ def deduplication_keys_of(resource: Json, system: str = "", url: str = "") -> De
         follows=_named(resource, FOLLOWS) | _set(inserted, *encounter_identifier_queries(resource)),
         inserted=f"{RECORD_URN}|{inserted}" if inserted else "",
         references=references,
-        medicine=medicine,
         superseded_by=_superseded_by(resource),
     )
 

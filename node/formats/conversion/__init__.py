@@ -11,6 +11,7 @@ mappers return.
 * Both: ``datatypes``, ``excerpts``, ``placeholders``, ``sensitive_allergies``, ``stays`` and ``dispositions``.
 * What a later message does to earlier facts: ``addenda``, ``cancellations``, ``changed_results``, ``retractions`` and
   ``ward_orders``.
+* ``same_fact`` decides whether two resources state one fact, whichever way they came.
 * Other originals: ``fhir_allergies`` redacts an allergy that has arrived as FHIR, and ``dicom_studies`` describes
   images.
 """

@@ -28,10 +28,12 @@ GUARDS = [
     "PatientRegistrar.tombstones_replayed",
     "PatientSearch.on_emergency",
     "RecordCopyService.on_kept",
+    "RecordErasureWorker.before_answering",
     "RecordErasureWorker.before_destroying",
     "RecordRegistrationWorker.on_new_ids",
     "ReleasePolicyFactory.permit_checks",
     "StudyExportService.sync_charts",
+    "TwinFinder.indexes",
 ]
 
 

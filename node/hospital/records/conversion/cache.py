@@ -8,6 +8,8 @@ from node.formats.analysis.identity_keys import (
 )
 from node.formats.conversion.excerpts import categories_for_original
 from node.formats.conversion.facts import (
+    ClinicalFact,
+    ClinicalFactStatus,
     Conversion,
     Json,
 )
@@ -35,6 +37,8 @@ class ConversionCache:
         self.keys_by_content = dict[bytes, DeduplicationKeys]()
         # Whether a plan has classified the facts that get no new record. That is needed only once.
         self.are_facts_classified = False
+        # The facts that a plan has withdrawn with their twins, each with the stage that the original gives it.
+        self.withdrawn_copies = dict[ClinicalFact, ClinicalFactStatus]()
         # A step sets this if the originals that were converted before this one, in the same run, must be planned again.
         self.outdates_earlier_plans = False
 

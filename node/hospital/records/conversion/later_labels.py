@@ -1,4 +1,4 @@
-"""Finds the labels that a derived record got after its conversion. Its originals say the same, so they need them.
+"""Finds the labels that a derived record got after its conversion. Its originals and twins need them too.
 
 In an original, such a label counts as guessed: it covers the letter and the hospital course, but no other named fact.
 """
@@ -6,8 +6,10 @@ In an original, such a label counts as guessed: it covers the letter and the hos
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.ids import IdKind
 from node.formats.analysis.identity_keys import NOT_STRICT
+from node.formats.conversion.same_fact import LABELLED_ALIKE
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.store.derivation_table import ConversionRoleFlags, DerivationTable, read_row_unless_damaged
+from node.hospital.records.store.twins import TwinFinder
 from node.ledger.contracts.record_state import load_versions, require_record
 
 
@@ -43,6 +45,17 @@ class LaterLabelFinder:
             return missing
         # A psychiatrist's letter labels the blood pressure medicine in it. That must not close all other letters.
         return missing.difference(*map(self._own_labels_of, self.originals_of(fact)))
+
+    def missing_in_twins(self, fact: bytes, twins: TwinFinder) -> dict[bytes, frozenset[str]]:
+        """Return the later labels of a result, an allergy, an alert or an implant that each of its twins lacks."""
+        newest = load_versions(self._state, fact)[-1]
+        said = twins.statement_of(newest)
+        if said is None or said.type not in LABELLED_ALIKE or said.source == "fhir":
+            return {}
+        # A redacted copy exists for the readers whom the label refuses.
+        others = (each for each in twins.twins_of(newest) if (its := twins.statement_of(each)) and its.source != "fhir")
+        firsts = (load_versions(self._state, each)[0] for each in others)
+        return {twin: missing for twin in firsts if (missing := self.missing_in(twin, fact))}
 
     def _is_corrected_by_hand(self, fact: bytes) -> bool:
         entries = (require_record(self._state, each) for each in load_versions(self._state, fact))

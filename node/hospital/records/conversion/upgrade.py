@@ -12,17 +12,18 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.stored_records import StoredRecordWorker, declare_progress
 from node.hospital.member.threads import in_thread
 from node.hospital.records.conversion.converter import ConversionWorker
+from node.hospital.records.conversion.planning.twins import find_stored_twins
 from node.hospital.records.ingest.request import IngestComponents
 from node.ledger.contracts.record_state import load_versions, require_record
 
 UpgradeRule = Callable[[IngestComponents, bytes], Iterable[bytes]]
 """It blocks. After an interruption, it may see a version twice."""
 
-RULES: tuple[UpgradeRule, ...] = ()
+RULES: tuple[UpgradeRule, ...] = (find_stored_twins,)
 
 
 class ReconversionWorker(StoredRecordWorker):
-    """Its jobs are originals, by their first versions."""
+    """Its jobs are originals, and facts whose labels their twins may lack, by their first versions."""
 
     name = "reconversions"
     progress = declare_progress(
@@ -59,5 +60,5 @@ class ReconversionWorker(StoredRecordWorker):
         """Convert an original, unless its chart takes no records: a fact would be withdrawn, and not replaced."""
         chart = require_record(self._context.state, record).patient
         if await in_thread(lambda: self._may_add(chart) and not self._has_opted_out(chart), reads_only=True):
-            return await self._conversions.convert(record, again=True)
+            return await self._conversions.convert(record, again=True) and await self._conversions.label_twins(record)
         return True

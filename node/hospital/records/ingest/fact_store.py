@@ -161,7 +161,7 @@ class DeduplicationFactStore:
 
     def _index(self, patient: bytes) -> StoredDeduplicationIndex:
         with self._choosing:
-            found = self._in_use.get(patient) or StoredDeduplicationIndex(self.data_keys, patient, self._find_or_read)
+            found = self._in_use.get(patient) or StoredDeduplicationIndex(self.data_keys, patient, self.find_or_read)
             self._in_use[patient] = found
             self._indexes.pop(patient, None)
             if found.loaded_count <= LOADED_VERSIONS_MAX:
@@ -256,7 +256,7 @@ class DeduplicationFactStore:
         """Return the lost versions that another holder has returned. Their content does not say who had sent them."""
         found = {}
         for version in self.lost.maybe_fetched_back(patient, self.index_of(patient)):
-            known = self._find_or_read(version)
+            known = self.find_or_read(version)
             if known and known.facts and not known.facts.address.system:
                 found[version] = known.facts
         return found
@@ -361,7 +361,7 @@ class DeduplicationFactStore:
         """Read some records, and add the patients of old ones to ``patients``. Return False after the last record."""
         some = list(islice(records, _PER_TURN))
         for record in some:
-            known = self._find_or_read(record)
+            known = self.find_or_read(record)
             if known and known.facts and not known.facts.address.system:
                 patients.add(known.patient)
         return bool(some)
@@ -389,7 +389,8 @@ class DeduplicationFactStore:
                 listed.add(record, known)
         listed.is_current = True
 
-    def _find_or_read(self, record: bytes) -> VersionDeduplicationFacts | None:
+    def find_or_read(self, record: bytes) -> VersionDeduplicationFacts | None:
+        """Like ``find``, for one of this member's versions. Missing facts are read from its content."""
         return self._learn(record, DeduplicationIndex(), {})
 
     def _learn(

@@ -21,6 +21,7 @@ from node.hospital.records.ingest.planner import IngestError, IngestErrorKind, I
 from node.hospital.records.ingest.uploads import UploadedRecord, UploadService
 from node.hospital.records.release.chart_holds import ChartHolds
 from node.hospital.records.store.held_records import HeldRecords, WholePartLinkService
+from node.hospital.records.store.twins import TwinFinder
 from storage.ledger import Ledger
 
 TURN_WAIT_S = 30.0
@@ -124,6 +125,7 @@ class IngestComponents:
     classification_reviewer: ClassificationReviewer
     holds: ChartHolds
     part_links: WholePartLinkService
+    twins: TwinFinder
     mrn_index: MrnIndex
     patient_locks: PatientIngestLocks
     wall_ms: Callable[[], int]

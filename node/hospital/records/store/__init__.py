@@ -2,7 +2,8 @@
 
 ``held_records`` decrypts records, ``scrubbing`` and ``inspection`` check them, and ``erasure`` destroys them.
 ``search_index`` finds them by type and date, ``identity_index`` by their facts, and ``derivation_table`` by original.
-``part_links`` says which records belong together, and ``chart_groups`` which are alike to a patient's rules.
+``part_links`` says which records belong together, ``twins`` which state one fact, and ``chart_groups`` which are alike
+to a patient's rules.
 
 Pure rules: ``record_identity`` decides whether a resource repeats or corrects a record, and ``derivation_rules`` which
 statement about a fact is current. ``shared_records`` finds what stays of a replaced document.

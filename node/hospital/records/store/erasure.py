@@ -140,6 +140,8 @@ class RecordErasureWorker(SingleJobWorker):
     needs_current_ledger = True
     ends_node = True
 
+    before_answering = RequiredHook[Callable[[bytes], None]]()
+    """Notes what an erased record has said, so that its twins are closed, also while a law retains it. It blocks."""
     before_destroying = RequiredHook[Callable[[bytes], Awaitable[bool]]]()
     """Destroys what depends on a record, and returns False if the erasure must be tried again later."""
 
@@ -279,6 +281,7 @@ class RecordErasureWorker(SingleJobWorker):
         if mine is None or mine.destroyed_ms is not None or (mine.until_s is not None and now_s <= mine.until_s):
             return False
         await in_thread(self._require_disks)
+        await in_thread(self.before_answering, record)
         until_s = self.retention.until_s(entry)
         # A retention is declared only once. When it has ended, the record is destroyed.
         if self.retention.years and mine.basis is None and now_s <= until_s:

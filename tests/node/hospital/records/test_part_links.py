@@ -146,7 +146,7 @@ async def test_links_that_were_not_fetched_before_a_restart_are_fetched_after_it
     link = await missed_link(hospitals)
     east.peers.nodes["north"] = hospitals.north
 
-    restarted = WholePartLinkService(east.context, east.data_keys)
+    restarted = WholePartLinkService(east.context, east.data_keys, east.twins.links_in)
     if is_disk_late:
         with monkeypatch.context() as unmounted:
             unmounted.setattr(east.data_keys, "get_value", Mock(side_effect=DiskMissingError("not mounted")))

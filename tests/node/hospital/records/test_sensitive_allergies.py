@@ -226,10 +226,12 @@ def coded(name):
 async def test_only_a_stated_label_of_a_similar_record_closes_an_allergy(town, earlier, later, expected):
     first = await town.ingest(fhir_allergy(**earlier))
     await town.ingest(later)
-    await town.erase(first)
     await exclude_hiv(town)
+    assert await town.search(ALLERGY) == expected * 2
 
-    assert await town.search(ALLERGY) == expected
+    await town.erase(first)
+
+    assert await town.search(ALLERGY) in ([UNNAMED_SUBSTANCE], [UNNAMED_SUBSTANCE] * len(expected))
 
 
 @pytest.mark.parametrize(("stated", "expected"), [((), ["Latex"]), (("HIV",), [])])

@@ -4,7 +4,7 @@
 * ``statements`` enters what it says into each fact's history. ``lists``, ``orders``, ``addenda`` and ``reports`` do
   that for lists, medication orders, addenda and partial reports.
 * ``visits`` and ``cancelled_orders`` pass a cancellation on. ``replacements`` and ``superseded`` handle replaced
-  documents.
+  documents. ``twins`` lets a copy follow the record that it repeats.
 * ``consequences`` plans what follows from the statement that counts, and ``restating`` adds what other originals say.
 * ``deliveries`` builds the FHIR record. ``excerpts`` and ``fhir_allergies`` decide on excerpts and redacted copies.
 """

@@ -1,4 +1,4 @@
-"""Decides whether an allergy in FHIR gets a redacted copy: it has labels, and all of them are guessed."""
+"""Decides whether an allergy in FHIR gets a redacted copy: all its labels are guessed, or its twin is erased."""
 
 from caretrace.protocol.ids import IdKind
 from node.formats.conversion.facts import Conversion
@@ -15,8 +15,11 @@ def convert_fhir_allergy(workspace: PlanningWorkspace, content: bytes) -> list[C
     origins = LabelOrigins(workspace.components, workspace.chart)
     row = workspace.plan.converted
     row.is_fhir_allergy = True
-    row.frees_allergies = origins.are_all_guessed(record, topics)
-    if not (topics and row.frees_allergies):
+    is_erased_twin = workspace.newest in workspace.components.twins.restricted_in(workspace.chart.patient).erased
+    # Only the erased twin's content could show that a label from it was guessed.
+    row.frees_allergies = (is_erased_twin and row.frees_allergies) or origins.are_all_guessed(record, topics)
+    if not ((topics or is_erased_twin) and row.frees_allergies):
         return []
     allergy = read_file_as_resource(content) or {}
-    return [redact_fhir_allergy(allergy, record, hides_substance=origins.is_substance_sensitive_elsewhere(record))]
+    hides_substance = is_erased_twin or origins.is_substance_sensitive_elsewhere(record)
+    return [redact_fhir_allergy(allergy, record, hides_substance=hides_substance)]

@@ -43,7 +43,8 @@ ADDENDA_HISTORY = "Addenda/"
 """Has an event with the day and the lines of each addendum to an order, and an empty one for each of its texts."""
 VISIT_HISTORY = "Visit/"
 LAB_ORDER_HISTORY = "LabOrder/"
-_EVENT_HISTORIES = (LIST_HISTORY, ADDENDA_HISTORY, VISIT_HISTORY, LAB_ORDER_HISTORY)
+UNRECORDED_HISTORY = "Unrecorded/"
+_EVENT_HISTORIES = (LIST_HISTORY, ADDENDA_HISTORY, VISIT_HISTORY, LAB_ORDER_HISTORY, UNRECORDED_HISTORY)
 
 
 def add_statement(history: ClinicalFactHistory, statement: SourceFactStatement) -> None:
