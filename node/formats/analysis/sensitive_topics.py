@@ -510,6 +510,10 @@ _ENCODED = re.compile(r"(?<![A-Za-z0-9+/=])[A-Za-z0-9+/=]{200,}")
 # After a short word, a point may mark an abbreviation, as in "Lig. falciforme".
 _SENTENCE_END = re.compile(r"[.!?](?<=\w{4}.)\s|;")
 _BETWEEN_WORDS = re.compile(rf"[^\w{BETWEEN_ELEMENTS}]+")
+PIECE_CHARACTERS = 1 << 16
+_OVERLAP_CHARACTERS = 1_000
+_PIECE_END = re.compile(rf"{_SENTENCE_END.pattern}|{BETWEEN_ELEMENTS}")
+_GAP = re.compile(r"[\s,]")
 
 
 class _Place(NamedTuple):
@@ -527,11 +531,36 @@ _Places = dict[str, list[_Place]]
 def find_sensitive_topics(text: str, codes: Iterable[tuple[str, str]]) -> set[str]:
     """Return the topics that a text and codes (system and code) are about, by their labels, and ``GENETICS``."""
     found = {topic for system, code in codes for topic in _topics_of_code(system, code)}
-    for sentence in set(_sentences(text)):
-        words = sentence.split()
-        if places := _places(words):
-            found.update(_topics(words, places))
+    for piece in _pieces(text):
+        for sentence in set(_sentences(piece)):
+            words = sentence.split()
+            if places := _places(words):
+                found.update(_topics(words, places))
     return found
+
+
+def _pieces(text: str) -> Iterator[str]:
+    """Yield a long text in pieces, so that no copy of it is large, and no call keeps other threads waiting.
+
+    A piece ends with a sentence. Where a sentence is too long for that, such as a whole table, the pieces overlap by
+    more than any phrase. A word that would rule a label out may then lie in another piece, which only adds a label.
+    """
+    start = 0
+    while len(text) - start > PIECE_CHARACTERS:
+        middle, limit = start + PIECE_CHARACTERS // 2, start + PIECE_CHARACTERS
+        if end := _PIECE_END.search(text, middle, limit):
+            yield text[start : end.end()]
+            start = end.end()
+        else:
+            yield text[start : _next_gap(text, limit)]
+            start = _next_gap(text, limit - 2 * _OVERLAP_CHARACTERS)
+    yield text[start:]
+
+
+def _next_gap(text: str, at: int) -> int:
+    """Return where the word at a place ends, so that no half of it is taken for a word."""
+    gap = _GAP.search(text, at, at + _OVERLAP_CHARACTERS)
+    return gap.start() if gap else at
 
 
 def _sentences(text: str) -> list[str]:

@@ -11,7 +11,7 @@ from zipfile import ZipFile
 import pytest
 
 from node.formats.analysis.classification import _PIECE, UNREAD, Classification, classify_resource
-from node.formats.analysis.sensitive_topics import RULES, find_sensitive_topics
+from node.formats.analysis.sensitive_topics import PIECE_CHARACTERS, RULES, find_sensitive_topics
 from node.formats.fhir.file_formats import read_file_as_resource
 from tests.support.fixtures.sensitive_topics_fixtures import pdf
 
@@ -240,3 +240,21 @@ def test_genetics_is_found_in_a_report_that_says_it_in_its_text_alone() -> None:
     text = {"div": "<div>Heterozygote Mutation im BRCA1-Gen</div>"}
 
     assert filed({"resourceType": "DiagnosticReport", "text": text}).categories == ("genetics", "laboratory")
+
+
+@pytest.mark.parametrize(
+    ("filler", "words", "topics"),
+    [
+        ("Pulse regular. ", "acquired immune deficiency", {"HIV"}),
+        ("Pulse regular. ", "ST depression", set()),
+        ("17,4.2,shiv\n", "acquired immune deficiency", {"HIV"}),
+        ("17,4.2,shiv\n", "pulse", set()),
+        ("pulse ", "acquired immune deficiency", {"HIV"}),
+    ],
+)
+def test_a_phrase_counts_alike_wherever_a_long_text_is_divided(filler: str, words: str, topics: set[str]) -> None:
+    for border in (PIECE_CHARACTERS // 2, PIECE_CHARACTERS - 2_000, PIECE_CHARACTERS):
+        for count in range((border - 30) // len(filler), border // len(filler) + 2):
+            text = f"{filler * count}{words} {filler * (PIECE_CHARACTERS // len(filler))}"
+
+            assert find_sensitive_topics(text, ()) == topics, (border, count)
