@@ -11,7 +11,7 @@ import click
 from cli.command import CommandResult, is_among
 
 ALWAYS_A_CHANGE = (
-    *("ledger prune", "restore", "vault adopt", "vault discard-row", "vault seal", "vault unpack"),
+    *("ledger prune", "restore", "vault adopt", "vault discard-row", "vault seal"),
     *("members invite", "members move", "members officers", "members propose", "members recover apply"),
     *("members rekey", "members send", "members share-for-treatment", "members vote", "members withdraw"),
     *("practitioner enrol", "practitioner link", "practitioner revoke", "practitioner unlink"),

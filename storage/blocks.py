@@ -69,7 +69,7 @@ PAGE_BYTES = 1 << 20
 # The first byte of a MessagePack array with four or five elements.
 _ARRAY_OF_FOUR = b"\x94"
 _ARRAY_OF_FIVE = b"\x95"
-# No MessagePack value begins with this byte. Only blocks of protocol version 6 have it, which older releases refuse.
+# No MessagePack value begins with this byte. Only blocks of protocol version 6 have it.
 _DEFLATED = b"\xc1"
 _DISCLOSED = encode(RecordsDisclosed.__struct_config__.tag)
 # Where the tag of the first event begins in an encoded outcome with the code "ok".

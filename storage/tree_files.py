@@ -134,7 +134,6 @@ class InnerNodeFile:
 # the database. So after a crash, the file ends with the head or with the block above it.
 #
 # Without the file, a start reads the whole state. So a large state syncs it, and a small one saves that time.
-# Older releases read and write the same format.
 
 
 HASHES_FILE = "state.hashes"

@@ -11,12 +11,10 @@ from base64 import b64decode
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from http import HTTPStatus
 from http.client import HTTPException
 from itertools import chain
 from threading import Semaphore
 from typing import NamedTuple, TypeVar
-from urllib.error import HTTPError
 from urllib.request import HTTPCookieProcessor, ProxyHandler, Request, build_opener
 
 from caretrace.client.errors import CareTraceError
@@ -27,7 +25,6 @@ from caretrace.protocol.access import DISCLOSED_MAX
 _PHYSICIAN = "ito"
 _REQUESTS_AT_ONCE = 6
 _TIMEOUT_S = 120.0
-_URGENT = ("allergy", "medication", "condition", "genetics", "device", "document")
 
 T = TypeVar("T")
 
@@ -38,10 +35,6 @@ class OpenedChart(NamedTuple):
     records: int
     allergies_s: float
     seconds: float
-
-
-class _NoSuchRouteError(CareTraceError):
-    """The node has an older release."""
 
 
 class _Listing(NamedTuple):
@@ -66,7 +59,6 @@ class ChartPageClient:
         self._address = address
         self._person = ""
         self._turns = Semaphore(_REQUESTS_AT_ONCE)
-        self._is_older = False
         self._opener = build_opener(ProxyHandler({}), HTTPCookieProcessor())
         provider, _ = self._send(f"{address}/login")
         self._send(f"{provider}&login_hint={_PHYSICIAN}")
@@ -84,15 +76,13 @@ class ChartPageClient:
         with ThreadPoolExecutor() as pool:
             name = pool.submit(self._request, "/v1/patient-names/show", {"patients": [patient]})
             cases = pool.submit(self._request, f"/v1/cases?practitioner={self._did}")
-            first = self._list_first(patient)
+            first = self._list(patient, "first")
             name.result()
             cases.result()
             recalls = [pool.submit(self._request, f"/v1/patient-recalls?patient={each}") for each in first.charts]
-            allergies = pool.submit(self._read_allergies, patient, first.records)
-            early = pool.submit(self._read_early, patient, first.records)
-            # Older pages list the summary only after they have read the first screen.
-            listed = [*allergies.result()[0], *early.result()] if self._is_older else first.records
-            rest = self._read_rest(patient, listed) if with_summary else []
+            allergies = pool.submit(self._read_allergies, first.records)
+            early = pool.submit(self._read_early, first.records)
+            rest = self._read_rest(patient, first.records) if with_summary else []
             read, allergies_at = allergies.result()
             records = len(read) + len(early.result()) + len(rest)
             ended = time.monotonic()
@@ -100,58 +90,31 @@ class ChartPageClient:
                 recall.result()
         return OpenedChart(records, allergies_at - began, ended - began)
 
-    def _list_first(self, patient: str) -> _Listing:
-        if not self._is_older:
-            try:
-                return self._list(patient, "first")
-            except _NoSuchRouteError:
-                self._is_older = True
-        return self._list(patient, "counts")
-
     def _list(self, patient: str, overview: str) -> _Listing:
-        if self._is_older:
-            return self._list_one_by_one(patient, overview)
         charts = self._request(f"/v1/charts?patient={patient}&overview={overview}")["charts"]
         listed = [chart for chart in charts if chart["overview"]]
         records = [record for chart in listed for record in chart["overview"]["records"]]
         return _Listing([chart["patient"] for chart in listed], records)
 
-    def _list_one_by_one(self, patient: str, overview: str) -> _Listing:
-        named = self._request(f"/v1/records?patient={patient}&overview={overview}")
-        listing = _Listing([patient], named["records"])
-        if any(gap["cause"] == "linked" for gap in named.get("incomplete", ())):
-            for match in self._request(f"/v1/patient-files/matches?patient={patient}")["linked"]:
-                chart = match["patient"]
-                listing.charts.append(chart)
-                listing.records.extend(self._request(f"/v1/records?patient={chart}&overview={overview}")["records"])
-                self._request(f"/v1/patient-files/matches?patient={chart}")
-        return listing
-
-    def _read_allergies(self, patient: str, first: list[Json]) -> tuple[list[Json], float]:
+    def _read_allergies(self, listed: list[Json]) -> tuple[list[Json], float]:
         """Return them, and when they were decrypted."""
-        listed = self._list(patient, "allergy").records if self._is_older else first
         return self._read([each for each in listed if each["category"] == "allergy"]), time.monotonic()
 
-    def _read_early(self, patient: str, first: list[Json]) -> list[Json]:
-        listed = self._list(patient, "early").records if self._is_older else first
+    def _read_early(self, listed: list[Json]) -> list[Json]:
         return self._read([each for each in listed if each["category"] != "allergy"])
 
     def _read_rest(self, patient: str, first: list[Json]) -> list[Json]:
         known = {*_ids(first)}
         rest = [each for each in self._list(patient, "summary").records if each["record"] not in known]
-        if not self._is_older:
-            return self._read(rest)
-        urgent = self._read([each for each in rest if each["category"] in _URGENT])
-        return urgent + self._read([each for each in rest if each["category"] not in _URGENT])
+        return self._read(rest)
 
     def _read(self, listed: list[Json]) -> list[Json]:
         """Return the records that were decrypted."""
-        # Older pages read one chart after the other. In the test network, each chart has one custodian.
         by_custodian = dict[str, list[Json]]()
         for record in listed:
             by_custodian.setdefault(record["custodian"], []).append(record)
         reads = [partial(self._read_groups, some) for some in by_custodian.values()]
-        return [*chain.from_iterable([read() for read in reads] if self._is_older else _at_once(reads))]
+        return [*chain.from_iterable(_at_once(reads))]
 
     def _read_groups(self, listed: list[Json]) -> list[Json]:
         groups = [listed[at : at + DISCLOSED_MAX] for at in range(0, len(listed), DISCLOSED_MAX)]
@@ -179,6 +142,4 @@ class ChartPageClient:
             with self._turns, self._opener.open(request, timeout=_TIMEOUT_S) as response:
                 return response.url, response.read()
         except (OSError, HTTPException) as error:
-            is_unknown = isinstance(error, HTTPError) and error.code == HTTPStatus.NOT_FOUND
-            kind = _NoSuchRouteError if is_unknown else CareTraceError
-            raise kind("bench.failed", f"{url.partition('?')[0]} has failed: {error}") from None
+            raise CareTraceError("bench.failed", f"{url.partition('?')[0]} has failed: {error}") from None

@@ -640,7 +640,6 @@ def _service_client_token(cluster: Cluster, token_url: str) -> Any:
     key = ECKey.import_key(json.loads(_service_client_key(cluster).read_text()))
     assertion = jwt.encode({"alg": "ES256", "kid": SERVICE_CLIENT}, claims | {"jti": token_hex(16)}, key)
     form = {"grant_type": "client_credentials", "client_assertion_type": _JWT_BEARER, "client_assertion": assertion}
-    # A network of an earlier release grants only the first scope.
     scope = "system/*.crs system/*.u system/AuditEvent.c __declare-treatments"
     return _ask(token_url, urlencode(form | {"scope": scope}).encode())["access_token"]
 

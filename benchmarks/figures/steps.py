@@ -174,7 +174,7 @@ RECORD_STEPS = (Step(running_gateways, ("bulk", "read", "distant", "unpaged", "s
 
 @contextmanager
 def running_pilot(program: Program) -> Iterator[MeasureCase]:
-    """Create the pilot and run its EHR with this tree, because older releases have no ``--pilot``."""
+    """Create the pilot and run its EHR with this tree, so that each program gets the same."""
     protocol = program.read_protocol_version()
     with tempfile.TemporaryDirectory(prefix="caretrace-") as folder:
         cluster = create_network(
@@ -196,9 +196,8 @@ def running_pilot(program: Program) -> Iterator[MeasureCase]:
 
 
 def remove_unknown_settings(file: Path, program: Program) -> None:
-    """Remove what a program's source does not declare, such as ``mllp_ack`` for release 0.8.0."""
-    (source,) = program.checkout.glob("node/**/config.py")  # Releases have it in different folders.
-    declared = source.read_text()
+    """Remove what a program's source does not declare."""
+    declared = (program.checkout / "node" / "settings" / "config.py").read_text()
     settings = tomlkit.parse(file.read_text())
     for table in (settings, settings.get("source", {})):
         for name in [name for name in table if f"\n    {name}: " not in declared]:

@@ -161,7 +161,7 @@ SENSITIVITIES: dict[str, tuple[str, str]] = {
     "SUD": (SENSITIVITY_SYSTEM, "substance use disorder"),
     "TBOO": (SENSITIVITY_SYSTEM, "taboo: told to the patient by a physician first"),
     "VIO": (SENSITIVITY_SYSTEM, "violence"),
-    # Labels that older releases lack come last: the pages find the tags of the others by their places.
+    # New labels come last: the pages find the tags of the others by their places.
     "ADOL": (SENSITIVITY_SYSTEM, "adolescent's own matter: closed to guardians"),
     "NOPAT": (SENSITIVITY_SYSTEM, "not for the family: closed to guardians"),
 }

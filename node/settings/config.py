@@ -163,7 +163,7 @@ _FormName = Annotated[str, msgspec.Meta(pattern=r"\A[^*\s_][^*]{0,199}\*?\Z")]
 
 
 OVER_TLS = "tls://"
-"""Begins the address of an encrypted feed. Release 0.9.0 refuses that, while it would ignore an unknown variable."""
+"""Begins the address of an encrypted feed."""
 CONVERTED_MESSAGES = {
     "ORU": ("Observation", "DiagnosticReport", "DocumentReference"),
     "ADT": ("AllergyIntolerance", "Condition", "Procedure", "Observation"),

@@ -43,7 +43,7 @@ def save_running_settings(home: Home, config: Config, text: str) -> None:
 
 
 def load_running_settings(home: Home) -> RunningSettings | None:
-    """Return the settings of a home's node, which may have crashed since. Releases up to 0.7.0 publish none."""
+    """Return the settings of a home's node, which may have crashed since."""
     with suppress(FileNotFoundError, msgspec.DecodeError):
         return msgspec.json.decode(running_settings_file(home).read_bytes(), type=RunningSettings)
     return None

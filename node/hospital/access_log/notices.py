@@ -1,6 +1,6 @@
 """Logs notices for a patient: reads in a wrong chart, a chart that may be theirs, lookups, and refused openings.
 
-They have the form of an access in a staff role, so that releases 0.5.0 and 0.6.0 show and verify them.
+They have the form of an access in a staff role.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

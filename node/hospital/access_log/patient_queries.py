@@ -108,10 +108,10 @@ class EntriesResponse(msgspec.Struct, frozen=True, kw_only=True):
         period: the times of the first and the last entry that the member's systems have sent about any patient.
         knows_number: whether the member knows an MRN of this patient.
         logs: the short names of the patient's ids that have entries.
-        sources: the days that each of the member's systems has delivered. Release 0.5.0 does not say that.
-        matches: the unclaimed charts that the member has matched with this one. Releases up to 0.7.0 know none.
-        chart: the matched chart that was asked for. Release 0.8.0 answers for the pass's own patient instead.
-        has_loss: whether the log may have lost entries since the period began. Releases before 0.12.0 do not say that.
+        sources: the days that each of the member's systems has delivered.
+        matches: the unclaimed charts that the member has matched with this one.
+        chart: the matched chart that was asked for.
+        has_loss: whether the log may have lost entries since the period began.
     """
 
     lines: tuple[DisclosedEntry, ...]

@@ -1,7 +1,7 @@
 """Remembers which chunks of a large store's key file are unchanged since its last backup, so that few are read.
 
 A key changes only after its slot was added to the table ``dead``. A trigger counts that for each chunk. It is part of
-the database, so it also counts while an older release runs. A database that was rebuilt or restored remembers nothing.
+the database, so it counts every process's writes. A database that was rebuilt or restored remembers nothing.
 """
 
 import sqlite3

@@ -47,7 +47,7 @@ TRADE = "trade"
 OWN_LOG = "own_log"
 """Folders in the encrypted archive of a set."""
 LOG_PREFIX = "own_log."
-"""A set has the access log's files in ``keys/``, with this prefix. Releases up to 0.4.0 refuse another folder."""
+"""A set has the access log's files in ``keys/``, with this prefix."""
 OLD_KEY_FILE = "encryption.pub"
 """In an adopted set: the old member's public encryption key, by which the node checks whose set it is."""
 TIME_FORMAT = "%Y%m%dT%H%M%SZ"
@@ -186,7 +186,7 @@ class BackupFolder:
         return self.folder / "log"
 
     def months_file(self, name: str) -> Path:
-        """Return where the list of a set's months is. Earlier releases would refuse it in the set's description."""
+        """Return where the list of a set's months is."""
         return self.folder / "sets" / f"{name}.months"
 
     def missing_files(self, name: str) -> dict[str, str]:
@@ -198,7 +198,7 @@ class BackupFolder:
         return _read_reasons(self._gaps_file(name))
 
     def save_missing_files(self, name: str, gaps: Mapping[str, str]) -> None:
-        """Store the list of missing files. Earlier releases would refuse them in the set's description."""
+        """Store the list of missing files."""
         if gaps:
             write_private(self._gaps_file(name), msgspec.json.encode(gaps), replace=True)
 
@@ -223,7 +223,7 @@ class BackupFolder:
             return 0
 
     def save_ledger_height(self, name: str, height: int) -> None:
-        """Store that height. Earlier releases would refuse it in the set's description."""
+        """Store that height."""
         write_private(self._file(name).with_suffix(".ledger"), b"%d\n" % height, replace=True)
 
     def archived_heights(self, name: str) -> range:

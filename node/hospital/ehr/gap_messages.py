@@ -20,10 +20,7 @@ FRESH_KINDS = ("AllergyIntolerance", "MedicationRequest", "MedicationStatement")
 REREAD_S = 2.0
 """How long a reader waits for that."""
 WITH_OPTIONAL_TYPES = "withOptionalTypes"
-"""Among a query's ``fresh`` types, this asks for the gaps of those that not every chart needs.
-
-Release 0.8.0 would show these gaps in every ``$summary``, and refuses a query with another field.
-"""
+"""Among a query's ``fresh`` types, this asks for the gaps of those that not every chart needs."""
 
 _Kind = Annotated[str, msgspec.Meta(pattern=r"\A[A-Za-z]{1,64}\Z")]
 Kinds = Annotated[tuple[_Kind, ...], msgspec.Meta(max_length=64)]

@@ -192,7 +192,7 @@ class SyncedResource(msgspec.Struct, frozen=True, array_like=True, kw_only=True)
     patient: str = ""
     parts: str = ""
     is_superseded: bool = False
-    """Only release 0.11 reads this."""
+    """Old rows have it. Nothing reads it."""
 
 
 class ErasureCandidates(msgspec.Struct, frozen=True):

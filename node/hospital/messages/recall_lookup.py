@@ -134,7 +134,7 @@ class PatientProductLookup:
         return found
 
     async def _fetch_recalls(self, member: str, request: RecordRelevanceRequest) -> _Explained:
-        """Ask for reasons only if there is a recall. An older release tells none."""
+        """Ask for reasons only if there is a recall."""
         if (told := await RECALLS_SERVICE.try_request(self._context.peers, member, request)) is None:
             return None
         explained = await REASONS_SERVICE.try_request(self._context.peers, member, request) if told else None

@@ -39,7 +39,7 @@ class AnnouncementWatermarks:
         self._store = store
 
     async def is_complete_at(self, member: str) -> bool:
-        """Tell whether a member confirms that it has all announcements. An older release cannot."""
+        """Tell whether a member confirms that it has all announcements."""
         sent = await self._sent_to(member)
         return not sent or bool(await self._update(member, sent, sent))
 

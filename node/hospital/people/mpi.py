@@ -68,7 +68,7 @@ class MrnReview(Struct, frozen=True):
     other: str
     records: tuple[str, ...] = ()
     follows_move: bool = False
-    """The desk's merge could not move the records. It is no ``kind``, because release 0.8.0 reads no other."""
+    """The desk's merge could not move the records."""
     withheld: tuple[str, ...] = ()
     """The records of visits that have moved to the other MRN. Nobody reads them until the desk has decided."""
 

@@ -21,7 +21,7 @@ UNCLEAR_ORDER = "unclear order"
 class PartialRefusal(msgspec.Struct, frozen=True):
     """Where the desk finds a refusal, and a digest of its terms. It stays when it ``is_done``, because of resends.
 
-    An undecided choice has its ``original``, and perhaps ``holds_matches``. Release 0.12.1 takes it for a refusal.
+    An undecided choice has its ``original``, and perhaps ``holds_matches``.
     """
 
     mrn: str

@@ -278,7 +278,7 @@ class StaffListService(Worker[str]):
                 await in_thread(self._folder.write, peer, kept.signed)
                 self._kept[peer] = kept
         except (PeerUnreachableError, DecodeError, SignatureError) as error:
-            # It may be offline, run an older release, or have a new service key that this ledger does not know yet.
+            # It may be offline, or have a new service key that this ledger does not know yet.
             log.debug("%s sent no staff list: %s", peer, error)
             return False
         except VaultError as error:
@@ -306,7 +306,7 @@ class StaffListService(Worker[str]):
 
 
 def _study_key(study: bytes, text: str) -> bytes:
-    """Return the place of a study's text among the names. Earlier releases pass such entries by, as nobody's names."""
+    """Return the place of a study's text among the names."""
     return sha256(b"CARETRACE/study-text/1" + study + text.encode()).digest()
 
 

@@ -60,7 +60,7 @@ class LotOnlyImplant(Value, frozen=True):
 class OffLedgerImplantDetails(Value, frozen=True):
     """What the ledger cannot show: the commitments whose serial number was scanned, and devices known by lot.
 
-    A ``scanned`` commitment without an opening was recorded for this patient by mistake. Older releases ignore it.
+    A ``scanned`` commitment without an opening was recorded for this patient by mistake.
     For such a device that is known by lot, its ``_reference`` takes the place of the commitment.
     A ``_removal`` names a device that is not in ``by_lot`` because it was explanted or has an opening.
     An ``_explantation`` names a removed device whose dispensing the ledger still has.
@@ -103,7 +103,7 @@ class ImplantSharing:
     async def import_from_hospital(self, patient: bytes, hospital: str) -> bool:
         """Ask another hospital which devices it has implanted in a patient, and track them.
 
-        Return whether it also sent its ``OffLedgerImplantDetails``. Releases up to 0.5.0 have none.
+        Return whether it also sent its ``OffLedgerImplantDetails``.
 
         Raises:
             SupplyChainError: the patient does not permit it, the hospital does not answer, or the ledger contradicts
@@ -231,7 +231,6 @@ class ImplantSharing:
         if len(patient) != 32 or not self._implants.may_know(patient, peer):
             log.warning("%s requested a patient's implants without their consent", peer)
             return False
-        # Releases up to 0.4.0 ask without an audit entry. They cannot run on a network of version 3.
         if version_in_force(self._context.state) >= 3 and not await self._is_noted(patient, peer):
             log.warning("%s requested implants without an entry in the patient's audit trail", peer)
             return False

@@ -32,7 +32,7 @@ MARKER_TEXT = b"CareTrace keeps files in this folder. Leave this file here: with
 ROW_KEYS = "caretrace.keys"
 """The key file of the custody store. It takes the marker's place, so that release 0.5.0 leaves the folder alone."""
 UNPACKED_KEYS = "caretrace.unpacked"
-"""The name of that file during the last step of ``vault unpack``."""
+"""The name under which an interrupted ``vault unpack`` of releases up to 0.13.2 has left that file."""
 
 
 @dataclass(frozen=True, slots=True)

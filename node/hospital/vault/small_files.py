@@ -11,7 +11,7 @@ from storage.sqlite import FileSchema
 
 
 def move_restored_files(keys: Path, *paths: Path) -> None:
-    """Move files from ``keys``, where a backup has them, to their places. Older releases refuse any other folder."""
+    """Move files from ``keys``, where a backup has them, to their places."""
     for path in paths:
         if (keys / path.name).exists() and not path.exists():
             shutil.move(keys / path.name, path)

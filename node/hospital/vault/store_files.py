@@ -107,7 +107,7 @@ class StorePaths:
             Path(f"{self.database}{ending}").unlink(missing_ok=True)
 
     def finish_unpacking(self) -> None:
-        """Remove a store whose rows have all become files, and let older releases use the folder again."""
+        """Remove a store whose rows an earlier release has all written as files. They then become rows again."""
         keys = self.keys / UNPACKED_KEYS
         if keys.exists():
             self.remove_database()

@@ -4,7 +4,6 @@ import json
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import replace
 from itertools import count
 
 import pytest
@@ -14,9 +13,8 @@ from caretrace.client.errors import Exit
 from tests.support.browser import Browser, browsing
 from tests.support.fixtures.pages_when_things_go_wrong_fixtures import sign_in
 from tests.support.fixtures.voted_members_fixtures import decide
-from tests.support.past_release import RELEASE_0_12, past_release
 from tests.support.patched_node import patched_node
-from tests.support.running_network import RunningNetwork, installed_program, running_network, until
+from tests.support.running_network import RunningNetwork, running_network, until
 from tests.support.workload import Workload
 
 pytestmark = pytest.mark.cluster
@@ -284,19 +282,3 @@ def test_a_revocation_succeeds_at_an_observer(tmp_path):
         until(lambda: observer not in network.status(observer)["validators"])
 
         assert_revokes(network, observer)
-
-
-@LONG
-def test_a_revocation_succeeds_at_and_beside_nodes_of_release_0_12_1(tmp_path):
-    with running_network(tmp_path / "net", "--no-people", program=past_release(RELEASE_0_12).program) as old:
-        new = replace(old, program=installed_program())
-        old.enrol()
-        assert_revokes(new)
-        new.restart("north")
-        assert_revokes(new)
-        assert_revokes(old)
-
-        new.kill("north", "west")
-        until(lambda: not new.is_ready("south"))
-        assert new.refusal("consent", "revoke", "--patient", "pia", "--to", "ben", "--node", "south", exit_code=7)
-        assert "known_until" in new.ask("audit", "patient", "pia", "--node", "south")

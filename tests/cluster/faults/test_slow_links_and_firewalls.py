@@ -14,9 +14,8 @@ from node.ledger.replication.transaction_relay import PENDING_ALWAYS_ALLOWED
 from node.settings.config import format_multiaddr, parse_multiaddr
 from testnet.bench import _populate, generate_signed_workload
 from tests.support.libp2p_members import free_port
-from tests.support.past_release import VERSION_3, past_release
 from tests.support.patience import until
-from tests.support.running_network import RunningNetwork, installed_program, running_network
+from tests.support.running_network import RunningNetwork, running_network
 from tests.support.tinyproxy import PASSWORD, USER, tinyproxy
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -101,35 +100,6 @@ def test_a_member_on_1_mbit_catches_up_on_9000_calls(network: RunningNetwork) ->
 
     until(lambda: network.status("west")["height"] >= height)
     until(network.is_level)
-
-
-def test_two_new_nodes_beside_two_of_0_5_0_exchange_a_record_once_a_third_can_relay(tmp_path: Path) -> None:
-    with running_network(tmp_path / "net", "--relay", "--no-people", program=past_release(VERSION_3).program) as old:
-        new = replace(old, program=installed_program())
-        old.enrol()
-        old.ask(*GRANT)
-        new.restart("north")
-        assert_read(old, *add_image(new, 3_000_000))
-        new.restart("south")
-        image = add_image(new, 3_000_000)
-
-        old.ask("testnet", "partition", "north", "south")
-        until(lambda: peer(new, "south", "north").get("why") == "no answer to the handshake")
-        until(lambda: peer(new, "north", "south").get("why") == "no answer to the handshake")
-        add_image(new, 1000)
-        assert new.status("south")["cannot_exchange_records_with"] == ["north"]
-        assert finding(new, "south", "north").startswith("north is not connected")
-
-        new.restart("west")
-        until(lambda: peer(new, "south", "north").get("via") == peer(new, "north", "south").get("via") == "west")
-        assert_read(new, *image)
-        assert finding(new, "south", "north").startswith("connected through west")
-        assert "through west" in new.run("peers", "--node", "south").stdout
-        assert not any("dropped" in new.log(name) for name in new.names)
-
-        old.ask("testnet", "heal")
-        until(lambda: is_direct(new, "south"))
-        assert "cannot_exchange_records_with" not in new.status("south")
 
 
 def test_a_hospital_that_accepts_no_connection_works_through_its_proxy(tmp_path: Path) -> None:

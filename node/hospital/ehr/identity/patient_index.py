@@ -339,7 +339,7 @@ class MasterPatientIndex:
             if is_merged and other not in left and may_inherit_match(link):
                 await self._store_link(chart, ChartLink(chart=other, grade="match", by=BY_MERGE))
             elif not is_merged and link and _rests_on_merge(link) and not has_direct_match(group.values(), other):
-                # Only this grade ends the exclusions, also at a hospital with release 0.8.0.
+                # Only this grade ends the exclusions.
                 await self._store_link(chart, ChartLink(chart=other, grade="distinct", by=BY_MERGE))
 
     def _charts_left_by(self, group: Mapping[bytes, StoredChartRelations]) -> set[bytes]:

@@ -438,9 +438,7 @@ class LabelTagService:
             return own
         # A delegate's older client knows only the patient's key.
         if is_hidden or not has_consent_delegate_at_member(state, patient, peer, now_s):
-            raise LabelKeyUnavailableError(
-                "labels.not_permitted", "this hospital may only have its own label key; use a newer CareTrace"
-            )
+            raise LabelKeyUnavailableError("labels.not_permitted", "this hospital may only have its own label key")
         return key
 
     async def _rules(self, patient: bytes) -> list[Provision]:

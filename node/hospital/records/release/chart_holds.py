@@ -58,7 +58,7 @@ log = logging.getLogger("caretrace.custody")
 PAGE_LENGTH = 512
 START_WAIT_S = 3.0
 _EXCEPT_EMERGENCIES = 2
-"""A chart's ``count`` that lets break-glass access through. Release 0.8.0 takes it for a full freeze."""
+"""A chart's ``count`` that lets break-glass access through."""
 
 
 _Page = Annotated[tuple[SignedHold, ...], msgspec.Meta(max_length=2 * PAGE_LENGTH)]
@@ -245,7 +245,7 @@ class ChartHolds(Worker[str]):
 
     @override
     async def work(self, keys: Sequence[str]) -> list[str]:
-        """Exchange holds with these members. One that is offline, or runs 0.6.0, is due again at the next scan."""
+        """Exchange holds with these members. One that is offline is due again at the next scan."""
         due = {*keys} & await self.pending_jobs()
         self._informed |= due
         try:

@@ -184,4 +184,4 @@ ANNOUNCE_SERVICE: PeerRpcMethod[ForwardedReadRequest, bytes] = PeerRpcMethod(
 ANNOUNCE_GROUP_SERVICE: PeerRpcMethod[ForwardedReadRequest, bytes] = PeerRpcMethod(
     "custody.announce_group", ANNOUNCE_SERVICE.request_codec, RAW, 2.0
 )
-"""The same for several records. Its response waits for a block, and release 0.6.0 takes only shorter requests."""
+"""The same for several records. Its response waits for a block."""

@@ -47,7 +47,7 @@ Row = TypeVar("Row")
 
 
 class ConversionRoleFlags(IntFlag):
-    """What a version has to do with conversion. These are bits of ``Location.details`` that earlier releases ignore.
+    """What a version has to do with conversion. These are bits of ``Location.details``.
 
     ``LABELLED``: the sender or a person has given an original, a letter or an allergy in FHIR a sensitive label.
     """

@@ -45,7 +45,7 @@ class ShipmentStore:
         return self.arrived_ms(b"")
 
     def mark_compared(self, time_ms: int) -> None:
-        """Store ``compared_ms`` as the arrival of the empty id. A new table would break a merger in older releases."""
+        """Store ``compared_ms`` as the arrival of the empty id."""
         self._file.write("REPLACE INTO arrivals VALUES (x'', ?)", [(time_ms,)])
 
     def record_arrival(self, shipment: bytes, time_ms: int) -> None:
