@@ -1,5 +1,7 @@
 """Says what a proposal changes, and how a member has voted on it."""
 
+from collections.abc import Sequence
+
 from caretrace.answers.members import ProposedChange
 from caretrace.answers.trail import TrailLine
 from caretrace.client.wallet import Wallet
@@ -72,3 +74,13 @@ def format_vote(wallet: Wallet, entry: TrailLine) -> str:
         which = "it" if each.proposal == entry.proposal else f"{short_id(each.proposal)}, {quoted(each.change)},"
         parts.append(f"{which} is now {each.ending}")
     return "; ".join(parts)
+
+
+def format_versions(versions: Sequence[int]) -> str:
+    """Name ascending protocol versions: "version 8", "versions 7 and 8", "versions 4 to 8" or "versions 4, 6 and 8"."""
+    *others, last = versions
+    if not others:
+        return f"version {last}"
+    if len(others) > 1 and last - others[0] == len(others):
+        return f"versions {others[0]} to {last}"
+    return f"versions {', '.join(map(str, others))} and {last}"

@@ -234,6 +234,7 @@ def proposal_call(change: Change, evidence: bytes | None = None) -> ProposalCall
     return Propose(change, evidence) if isinstance(change, FirstChange) else ProposeAnyChange(change, evidence)
 
 
+OPEN_PROPOSALS_PER_MEMBER_MAX = 2
 # The protocol version from which on a member can withdraw its own proposal.
 WITHDRAWAL_SINCE = 8
 

@@ -81,7 +81,7 @@ def host_founding(
         draft = with_signature(draft, name, _signature(me, draft, words, yes=yes))
         for guest, consent in meeting.collect(Confirmation, is_last=True).items():
             draft = with_signature(draft, guest, consent.signature)
-        founded = SignedGenesis(draft.render(), tuple(each.card.name for each in hellos if each.votes))
+        founded = SignedGenesis(draft.render())
         _store(me, founded)
         undo.pop_all()
         _hand_out(meeting, founded, [each.card for each in hellos])
@@ -123,7 +123,7 @@ def join_founding(me: JoiningMember, invitation: Invitation, *, yes: bool) -> Si
 
 
 def _hello(me: JoiningMember, nonce: bytes) -> Hello:
-    return Hello(me.card, commit_to_nonce(nonce), me.organisation_seed is not None and "validator" in me.card.roles)
+    return Hello(me.card, commit_to_nonce(nonce))
 
 
 def _show_news(news: AttendanceUpdate) -> None:

@@ -26,11 +26,10 @@ class _Message(msgspec.Struct, frozen=True, tag=True):
 
 
 class Hello(_Message, frozen=True, tag="Hello"):
-    """A hospital's card, and its commitment to a nonce. With ``votes``, its organisation key is at hand."""
+    """A hospital's card, and its commitment to a nonce."""
 
     card: MemberCard
     promise: _Digest
-    votes: bool = False
 
 
 class AttendanceUpdate(_Message, frozen=True, tag="News"):
@@ -60,10 +59,9 @@ class Confirmation(_Message, frozen=True, tag="Consent"):
 
 
 class SignedGenesis(_Message, frozen=True, tag="Founded"):
-    """The complete genesis file, and the founders who can vote at once."""
+    """The complete genesis file."""
 
     genesis: bytes
-    voters: tuple[str, ...]
 
 
 class GenesisStored(_Message, frozen=True, tag="Stored"):

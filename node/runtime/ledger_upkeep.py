@@ -9,7 +9,7 @@ from itertools import accumulate, chain, takewhile
 import trio
 
 from caretrace.merkle.state_tree import SPLITS_SINCE
-from node.ledger.contracts.protocol import scheduled_upgrade
+from node.ledger.contracts.protocol import coming_upgrade
 from node.ledger.views.index import LedgerIndex
 from storage.database import DatabaseCorruptError, HistoryIncompleteError
 from storage.ledger import Ledger
@@ -100,10 +100,10 @@ async def precompute_tree_upgrade_hashes(state: State) -> None:
     """
     last_s = 0.0
     while not state.splits:
-        upgrade = scheduled_upgrade(state)
+        upgrade = coming_upgrade(state)
         now_s = time.time()
         # The next round is due halfway between the last one and the upgrade.
-        if upgrade and upgrade.version == SPLITS_SINCE and now_s - last_s >= upgrade.at_ms / 1000 - now_s:
+        if upgrade and upgrade.version >= SPLITS_SINCE and now_s - last_s >= upgrade.at_ms / 1000 - now_s:
             await _take_turns(state.split_ahead())
             if not last_s:
                 log.info("the state is prepared for protocol version %d", SPLITS_SINCE)

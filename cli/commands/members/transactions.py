@@ -409,6 +409,13 @@ class MemberSigningOptions:
         detail = f"{self.key.name} is not the organisation key of a current member, nor the key of an officer"
         raise CareTraceError("organisation_key.unknown", detail, hint="see who signs: caretrace members list")
 
+    def asking_once(self, session: Session) -> "MemberSigningOptions":
+        """Return the same options for a command that signs several transactions: ask for the passphrase now."""
+        if self.key is None or not self.key.file.is_sealed:
+            return self
+        passphrase = (self.passphrases or session.passphrases).of(self.key.name)
+        return replace(self, passphrases=CliPassphraseSource(known=passphrase))
+
     def require_enough(self, name: str, signatures: int) -> None:
         """Refuse to go on without ``--out`` if the key alone cannot make the transaction.
 

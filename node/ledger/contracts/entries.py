@@ -377,7 +377,6 @@ def are_same_member(one: str, other: str, state: StateReader) -> bool:
 
 # Faulty validators must not be able to fill the list. Of 128 validators, at most 42 are faulty, with two open proposals
 # each.
-OPEN_PROPOSALS_PER_MEMBER_MAX = 2
 OPEN_PROPOSALS_MAX = 100
 
 

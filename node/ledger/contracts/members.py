@@ -40,6 +40,7 @@ from caretrace.protocol.declaring import Key, StateReader, Table, Writes
 from caretrace.protocol.epochs import NewKeys, Reopening, ReopeningError
 from caretrace.protocol.genesis import Genesis, Parameters
 from caretrace.protocol.members import (
+    OPEN_PROPOSALS_PER_MEMBER_MAX,
     WITHDRAWAL_SINCE,
     Admit,
     Appoint,
@@ -85,7 +86,6 @@ from node.ledger.contracts.entries import (
     MEMBER_NAMES,
     MEMBERS,
     OPEN_PROPOSALS_MAX,
-    OPEN_PROPOSALS_PER_MEMBER_MAX,
     PREDECESSORS,
     PROPOSAL_LIST,
     PROPOSALS,

@@ -46,9 +46,23 @@ def version_in_force(state: StateReader) -> int:
 
 def scheduled_upgrade(state: StateReader) -> Upgrade | None:
     """Return the next upgrade that the members have accepted, or None."""
+    return _scheduled(state, version_in_force(state) + 1)
+
+
+def coming_upgrade(state: StateReader) -> Upgrade | None:
+    """Return the time of the next upgrade, with the highest version that then begins. It decides no block."""
+    first = scheduled_upgrade(state)
+    if first is None:
+        return None
+    version = first.version
+    while (later := _scheduled(state, version + 1)) and later.at_ms <= first.at_ms:
+        version += 1
+    return Upgrade(version, first.at_ms)
+
+
+def _scheduled(state: StateReader, version: int) -> Upgrade | None:
     upgrades = [upgrade_of(each.prefix) for each in COMPANY_PREFIXES.get(state)]
-    next_version = version_in_force(state) + 1
-    due = [each for each in upgrades if each is not None and each.version == next_version]
+    due = [each for each in upgrades if each is not None and each.version == version]
     return min((each for each in due if _is_in_time(each, state)), key=lambda each: each.at_ms, default=None)
 
 

@@ -2,11 +2,18 @@ import pytest
 
 from caretrace.protocol.block import VALIDATORS_MAX, Outcome, faults_tolerated
 from caretrace.protocol.codec import encode
-from caretrace.protocol.members import Change, ProposalEnded, Propose, Remove, SetRole, VoteOn
+from caretrace.protocol.members import (
+    OPEN_PROPOSALS_PER_MEMBER_MAX,
+    Change,
+    ProposalEnded,
+    Propose,
+    Remove,
+    SetRole,
+    VoteOn,
+)
 from caretrace.protocol.transaction import derived_id
 from node.ledger.contracts.entries import (
     OPEN_PROPOSALS_MAX,
-    OPEN_PROPOSALS_PER_MEMBER_MAX,
     PROPOSAL_LIST,
     PROPOSALS,
     ProposalEntry,
