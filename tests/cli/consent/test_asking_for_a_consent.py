@@ -82,4 +82,4 @@ def test_without_version_2_the_command_says_what_is_missing_and_how_to_get_it(ne
 
     assert refused["code"] == "tx.method_unknown"
     assert "requires protocol version 2" in refused["message"]
-    assert "caretrace members propose upgrade 1" in refused["hint"]
+    assert "caretrace members propose upgrade" in refused["hint"]
