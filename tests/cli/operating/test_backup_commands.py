@@ -126,7 +126,7 @@ def test_the_second_step_of_a_restore_names_only_the_rows_that_no_backup_had(pla
     for name in ("test-01", "test-02"):
         damage_row(store.place, name)
     caretrace(*create, folder=place)
-    monkeypatch.setattr(recovery, "recover_restored_node", lambda _home, begun, *_, **__: ([], begun.missing))
+    monkeypatch.setattr(recovery, "recover_restored_node", lambda _home, begun, *_, **__: ([], begun.missing, None, ""))
 
     first = answer_of(caretrace(*restore, folder=place), 6)
     second = answer_of(caretrace(*restore, "--organisation-key", "north-organisation.key", folder=place), 6)
