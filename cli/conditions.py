@@ -1,7 +1,7 @@
-"""Gives commands a node's conditions, also if the node runs a release that does not list them.
+"""Gives commands a node's conditions.
 
 A *condition* is something that is wrong with a node now, with a stable code. A *fault* stops this hospital's work, and
-a *warning* does not. For an older node, they are rebuilt from its ``why_not``, ``warnings`` and ``duties``.
+a *warning* does not. Only the operator gets the list. For other callers, it is rebuilt from the rest of the status.
 """
 
 from collections.abc import Iterator
@@ -14,20 +14,18 @@ from caretrace.protocol.versions import how_to_support
 # The conditions with which the other members do not accept this node.
 _SHUT_OUT = ("removed", "key_refused", "not_admitted", "keys_replaced")
 _REMEDY = "see docs/operating/repair.md"
-_CODES_OF_OLDER_TEXTS = {
+_CODES_OF_PHRASES = {
     "another machine uses this node's key": "key_used_elsewhere",
-    "reports another machine with this node's key": "key_reported_elsewhere",
     "only follows": "not_voting",
     "refuse its key": "key_refused",
     "removed from the network": "removed",
-    "is not served, and the node keeps trying": "port_not_served",
 }
-"""Nodes up to 0.9.0 send only texts. These are the ones on which a command's safety check or exit code depends."""
+"""``why_not`` has only texts. These are the ones on which a command's safety check or exit code depends."""
 
 
 def conditions_of(status: Status) -> list[NodeCondition]:
-    """Return a node's conditions. An older node has no such list, and only the operator gets it."""
-    return list(_from_older_fields(status)) if status.conditions is UNSET else status.conditions
+    """Return a node's conditions."""
+    return list(_from_public_fields(status)) if status.conditions is UNSET else status.conditions
 
 
 def is_refused_by_members(status: Status) -> bool:
@@ -36,10 +34,9 @@ def is_refused_by_members(status: Status) -> bool:
     return is_alone and any(each.code in _SHUT_OUT for each in conditions_of(status))
 
 
-def _from_older_fields(status: Status) -> Iterator[NodeCondition]:
+def _from_public_fields(status: Status) -> Iterator[NodeCondition]:
     faults = [NodeCondition.fault(_code_of(text), "node", text, _REMEDY) for text in status.why_not or ()]
     yield from faults
-    yield from (_from_warning(status, text) for text in status.warnings or ())
     is_shut_out = any(each.code in _SHUT_OUT for each in faults)
     for peer in status.peers:
         if not peer.connected and not is_shut_out:
@@ -48,18 +45,7 @@ def _from_older_fields(status: Status) -> Iterator[NodeCondition]:
     protocol = status.protocol
     if protocol and (upgrade := protocol.upgrade) and upgrade.version > protocol.newest:
         yield NodeCondition.of_unsupported_upgrade(upgrade.version, upgrade.at, how_to_support(upgrade.version))
-    yield from map(NodeCondition.of_alert, status.duties or ())
-
-
-def _from_warning(status: Status, text: str) -> NodeCondition:
-    for peer in status.peers:
-        if f"two machines use the node key of {peer.name}:" in text:
-            return NodeCondition.warning("member_key_used_twice", peer.name, text, _REMEDY)
-    code = _code_of(text)
-    if code == "port_not_served":
-        return NodeCondition.fault(code, "listener", text, _REMEDY)
-    return NodeCondition.warning(code, "node", text, _REMEDY)
 
 
 def _code_of(text: str) -> str:
-    return next((code for phrase, code in _CODES_OF_OLDER_TEXTS.items() if phrase in text), "other")
+    return next((code for phrase, code in _CODES_OF_PHRASES.items() if phrase in text), "other")

@@ -368,7 +368,7 @@ def pending_signing_officers(member: Member) -> NextOfficers | None:
 
 
 def signing_officers_of(member: Member) -> Officers:
-    """Return who signs for a member now. Older nodes only show the organisation key."""
+    """Return who signs for a member now. Without officers, that is its organisation key."""
     named = (None if pending_signing_officers(member) else member.next_officers) or member.officers
     keys, needed = (named.keys, named.needed) if named else ([member.organisation_key], 1)
     return Officers(tuple(map(from_hex, keys)), needed)

@@ -8,8 +8,9 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from msgspec import to_builtins
 
-from caretrace.answers.status import Status
+from caretrace.answers.status import NodeCondition, Status
 from caretrace.client import http
 from caretrace.client.errors import Exit, RefusedError
 from caretrace.keys.keyfile import create_key_file, new_secrets
@@ -56,19 +57,21 @@ def test_a_network_without_a_quorum_cannot_spare_a_validator(voters: list[str], 
 @pytest.mark.parametrize(
     ("member", "is_home_running", "warning", "is_refused"),
     [
-        ("north", True, "", False),
-        ("north", False, "", True),
-        ("south", False, "", True),
-        ("harbour", False, "", False),
-        ("north", True, "east reports another machine with this node's key, at 10.0.0.7", True),
-        ("south", True, "two machines use the node key of south: call that hospital", True),
-        ("south", True, "two machines use the node key of south-2: call that hospital", False),
+        ("north", True, None, False),
+        ("north", False, None, True),
+        ("south", False, None, True),
+        ("harbour", False, None, False),
+        ("north", True, ("key_reported_elsewhere", "node"), True),
+        ("south", True, ("member_key_used_twice", "south"), True),
+        ("south", True, ("member_key_used_twice", "south-2"), False),
     ],
 )
 def test_no_second_home_replaces_the_keys_of_a_connected_node(
-    member: str, is_home_running: bool, warning: str, is_refused: bool
+    member: str, is_home_running: bool, warning: tuple[str, str] | None, is_refused: bool
 ) -> None:
-    risks = find_rekey_risks(status_of_north(warnings=[warning]), member, is_home_running=is_home_running)
+    conditions = [to_builtins(NodeCondition.warning(*warning, "two machines", "stop one"))] if warning else []
+
+    risks = find_rekey_risks(status_of_north(conditions=conditions), member, is_home_running=is_home_running)
 
     assert [each.severity for each in risks] == [Severity.WRONG_RESULT] * is_refused
 

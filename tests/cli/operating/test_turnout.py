@@ -36,7 +36,6 @@ def status(
         (status("hns", "s"), ("role", "east", "validator"), ["east", "harbour"]),
         (status("hns", "s", engine="raft"), ("role", "east", "validator"), ["east", "harbour"]),
         (status("hns", "hs", voteless="h"), ("role", "east", "validator"), ["east", "harbour"]),
-        (status("hns", "hs", voteless="h") | {"voters": []}, ("role", "east", "validator"), ["east"]),
         (status("hns", "s"), ("remove", "south", None), ["harbour"]),
         (status("hns", "s", version=3), ("succeed", "south", None), ["harbour"]),
         (status("hns", "s", version=3), ("role", "north", "observer"), ["harbour"]),

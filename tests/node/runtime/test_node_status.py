@@ -273,10 +273,7 @@ async def test_registering_without_a_key_under_older_rules_is_a_warning(
     genesis = make_genesis(version=version)
     settings = {"register_without_key": is_on, "draft_protocol": True}
     async with node_status_of(tmp_path, genesis, "west", of_member("west", "node"), **settings) as node_status:
-        assert (
-            sum("register_without_key has no effect" in each for each in node_status.status().warnings or ())
-            == warnings
-        )
+        assert sum("register_without_key has no effect" in each.text for each in node_status.conditions()) == warnings
 
 
 @pytest.mark.usefixtures("long_silence")
@@ -285,7 +282,7 @@ async def test_one_report_of_a_second_machine_is_a_warning_and_two_end_readiness
     async with node_status_of_west(tmp_path, make_genesis()) as node_status:
         await node_status._node.twins._answer("east", report)
         assert node_status.readiness.duplicate_node_warning() == ""
-        assert ["10.0.4.7" in warning for warning in node_status.status().warnings or ()] == [True]
+        assert [each.severity for each in node_status.conditions() if "10.0.4.7" in each.text] == ["warning"]
 
         await node_status._node.twins._answer("north", report)
         reasons = node_status.why_not_ready()

@@ -36,7 +36,9 @@ class Story:
         self.chain = chain
         # Each block takes a second of it: the node must not have begun in the future.
         chain.time_ms = int(time.time() * 1000) - 60_000
-        self.services = services_of(north, chain, status=lambda: {"warnings": ["source.mllp is not served"]})
+        self.services = services_of(
+            north, chain, status=lambda: {"duties": [{"kind": "k", "what": "10.0.0.7", "do": "d"}]}
+        )
         self.path = path
         for patient in (PIA, PAT):
             chain.register(patient)
@@ -187,7 +189,7 @@ async def test_one_person_who_waits_in_many_requests_keeps_nobody_else_waiting(s
 async def test_a_patient_gets_none_of_the_operators_warnings(story: Story) -> None:
     status = (await story.ask(PIA, "/v1/status")).json()
 
-    assert (status["name"], "warnings" in status) == ("north", False)
+    assert (status["name"], "duties" in status) == ("north", False)
 
 
 @pytest.mark.parametrize(
