@@ -14,7 +14,7 @@ from the researcher's tables. So a folder is updated, either with new tables (``
 * One folder never mixes versions of a study whose patients have agreed to different terms.
 
 The NDJSON files have the whole views. A CSV cell stays empty where one value would mislead, as for a dose with several
-steps.
+steps, or a result that does not stand.
 
 Example: A blood pressure is one line of ``Observation.ndjson``, and two rows of ``Observation.csv`` with the same
 ``id``. If its patient withdraws, the next export removes all three, and adds her pseudonym to ``withdrawn.csv``.
@@ -45,6 +45,8 @@ from caretrace.clinical.extracts import (
     codes_at_paths,
     codes_of,
     is_disputed,
+    order_in_day,
+    stands,
     to_json,
     values_at_paths,
 )
@@ -62,13 +64,15 @@ MEANINGS = {
     "hospital": "the record's custodian",
     "visit": "the same for all records of one visit",
     "date": "when it happened or began. See plan.dates in manifest.json. Only a year if the record has no day",
+    "order": "counts one test's results of a day at one hospital, the earliest first. Empty for a single one, "
+    "if a time is unknown, and unless dates are shifted",
     "end": "when it ended",
     "status": "FHIR's statuses, joined by |. Check it: refuted, not-done and cancelled are no facts. "
     "disputed: the laboratory has reported another value too",
     "code": "what it is about, with the prefix of its code system",
     "other_codes": "further codes of the same thing, joined by |",
     "comparator": "<, <=, >= or >, if the value is a limit",
-    "value": "a number, rounded to four digits",
+    "value": "a number, rounded to four digits. Empty for a cancelled or disputed result: see the NDJSON file",
     "unit": "in UCUM",
     "value_code": "a result or conclusion that is a code, true, false, a ratio such as 1:160, or a range such as 2..5",
     "low": "the lower end of the normal range, in the same unit",
@@ -84,6 +88,7 @@ MEANINGS = {
     "since": "the export that first listed this patient in this folder. Remove their rows from your copies",
     "reason": "withdrawn, or other: no longer meets the criteria, has changed hospital, or must consent again",
 }
+_NO_RESULT = dict.fromkeys(("comparator", "value", "value_code", "flag"), "")
 _COMMON = ("patient", "id", "hospital", "visit", "date", "end", "status", "code", "other_codes")
 _DOSE = ("dose", "dose_unit", "frequency", "period", "as_needed")
 COLUMNS = {
@@ -91,7 +96,7 @@ COLUMNS = {
     **dict.fromkeys(TYPES, _COMMON),
     **{kind: (*_COMMON, *_DOSE) for kind in TYPES if kind.startswith("Medication")},
     "DiagnosticReport": (*_COMMON, "value_code"),
-    "Observation": (*_COMMON, "comparator", "value", "unit", "value_code", "low", "high", "flag"),
+    "Observation": (*_COMMON, "comparator", "value", "unit", "value_code", "low", "high", "flag", "order"),
     "codes": ("code", "name", "name_from"),
     "withdrawn": ("patient", "since", "reason"),
 }
@@ -384,6 +389,7 @@ def _rows(view: Resource, patient: str, hospital: str) -> Iterator[Json]:
         "date": _first(view, *_BEGINNINGS),
         "end": _first(view, *_ENDS),
         "status": "|".join(filter(None, statuses)),
+        "order": order_in_day(view) or "",
     }
     components = view.get("component", [])
     is_only_a_panel = components and not any(name.startswith("value") for name in view)
@@ -392,7 +398,8 @@ def _rows(view: Resource, patient: str, hospital: str) -> Iterator[Json]:
         results = codes_at_paths(each, "valueCodeableConcept", "conclusionCode")
         row = common | {"code": code, "other_codes": "|".join(others), "value_code": "|".join(results)}
         row["codes"] = [term for term in (*codes, *results) if ":" in term]
-        yield row | _result(each) if view["resourceType"] == "Observation" else row | _dose(view)
+        row |= _result(each) if view["resourceType"] == "Observation" else _dose(view)
+        yield row if stands(view) else row | _NO_RESULT
 
 
 def _dose(view: Resource) -> Json:

@@ -26,6 +26,8 @@ CODED_BY = ("code", "vaccineCode", "medicationCodeableConcept", "type")
 DOSAGES = ("dosageInstruction", "dosage")
 UNIT_PREFIX = "unit:"
 """Marks a unit that did not pass, among a custodian's names for codes."""
+ORDER_IN_DAY = "urn:caretrace:order-in-day"
+"""Counts one test's results of a day from 1, in an export whose dates have no time."""
 _DISPUTED = "urn:caretrace:disputed"
 
 to_json = msgspec.json.Encoder(decimal_format="number").encode
@@ -63,6 +65,17 @@ def codes_at_paths(extract: Resource, *paths: str) -> list[str]:
 def is_disputed(resource: Resource) -> bool:
     """Tell whether the sender of a result has reported another value too, and has corrected neither."""
     return _DISPUTED in values_at_paths(resource, "extension.url")
+
+
+def stands(extract: Resource) -> bool:
+    """Tell whether a result's value may be taken as true: its sender has neither cancelled nor contradicted it."""
+    return extract.get("status") != "cancelled" and not is_disputed(extract)
+
+
+def order_in_day(extract: Resource) -> int | None:
+    """Return a result's place among those of its test and day; None if it is the only one, or that is unknown."""
+    marks = (each for each in values_at_paths(extract, "extension") if each.get("url") == ORDER_IN_DAY)
+    return next((int(each["valueInteger"]) for each in marks), None)
 
 
 def codes_of(extract: Resource) -> list[str]:

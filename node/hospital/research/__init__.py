@@ -11,6 +11,7 @@ In stored and public names, ``view`` is an extract, and ``sealed`` means encrypt
 | ``private_topics`` | finds codes without names that may tell of a sensitive topic, without I/O |
 | ``deidentify`` | builds a record's extract from an allow list, without I/O. Wallets use it too |
 | ``visits`` | gives results the visit of their report, without I/O |
+| ``day_order`` | numbers one test's results of a day, without I/O |
 | ``repeats`` | leaves out the converted facts that another record states too, without I/O |
 | ``study_records`` | decrypts this member's records for a study |
 | ``single_extracts`` | serves the extract of one record |

@@ -45,9 +45,11 @@ from caretrace.clinical.extracts import (
 )
 from caretrace.protocol.study import Dates
 from node.formats.analysis.classification import is_entered_in_error
+from node.formats.conversion.retractions import OUTDATED_NOTE
 from node.formats.fhir.elements import FhirError, parse_span_ms, type_definition_of, values_at
 from node.formats.fhir.extensions import DISPUTED_VALUE, VISIT_CANCELLED
 from node.formats.fhir.file_formats import convert_to_r4, read_file_as_resource
+from node.formats.fhir.modifiers import modifying_elements
 from node.formats.fhir.mrn import Mrn
 from node.formats.hl7v2.visit_events import VisitEvent
 from node.hospital.research.units import PER_YEAR, UCUM, strip_ucum_annotations, to_ucum
@@ -142,7 +144,7 @@ class Deidentifier:
         """Filter out the patient's MRNs (``numbers``), even in the place of a code, and their birth date (``born``)."""
         self._born = born
         self._secret = secret
-        self._dates = dates
+        self.dates = dates
         self._today = today
         self._local = local or {}
         self._shift = timedelta(1 + int.from_bytes(derive_from_secret(secret, b"shift")[:8]) % SHIFT_DAYS_MAX)
@@ -162,6 +164,9 @@ class Deidentifier:
             return None
         if {"url": VISIT_CANCELLED, "valueCode": VisitEvent.CANCELLED} in values_at_paths(source, "extension"):
             self.left_out["records of a cancelled visit"] += 1
+            return None
+        if OUTDATED_NOTE in values_at_paths(source, "note.text"):
+            self.left_out["records whose hospital has changed them, and may not store the change"] += 1
             return None
         if source.get("focus"):
             self.left_out["results about somebody or something else, such as a donor"] += 1
@@ -298,7 +303,7 @@ class Deidentifier:
 
     def _date(self, text: str) -> str | None:
         try:
-            if self._dates == "exact":
+            if self.dates == "exact":
                 parse_span_ms(text, "")
             day = date.fromisoformat((text + "-01-01")[:10])
         except (ValueError, FhirError):
@@ -306,9 +311,9 @@ class Deidentifier:
         # An event of 95 years ago would tell an age that the band hides.
         if not -1 <= self._today.year - day.year <= AGE_MAX:
             return None
-        if self._dates == "exact":
+        if self.dates == "exact":
             return None if day.isoformat() == self._born[:10] and len(text) >= 10 else re.sub(r"\.\d+", "", text)
-        return str(day.year) if self._dates == "year" or len(text) < 10 else (day - self._shift).isoformat()
+        return str(day.year) if self.dates == "year" or len(text) < 10 else (day - self._shift).isoformat()
 
 
 def _number(value: Any, unit: str) -> Decimal | None:
@@ -330,7 +335,8 @@ def _subject(kind: str) -> str:
 
 
 def _is_modified(source: Resource) -> bool:
-    return any(values_at_paths(source, "modifierExtension", "component.modifierExtension"))
+    extensions = values_at_paths(source, "modifierExtension", "component.modifierExtension")
+    return any(extensions) or bool(modifying_elements(source))
 
 
 def _has_whole_dosage(source: Resource, extract: Resource) -> bool:

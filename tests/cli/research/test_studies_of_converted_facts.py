@@ -288,7 +288,7 @@ def test_two_final_values_of_one_test_are_both_disputed_and_have_the_visit_of_th
     studies.do(f"study export {studies.approved()} --out {tmp_path / 'out'}")
 
     rows = list(csv.DictReader((tmp_path / "out" / "Observation.csv").read_text().splitlines()))
-    statuses = {row["value"]: row["status"] for row in rows}
-    assert statuses == {"4.1": "final|disputed", "6.8": "final|disputed", "139": "final"}
+    values = sorted((row["value"], row["status"]) for row in rows)
+    assert values == [("", "final|disputed"), ("", "final|disputed"), ("139", "final")]
     (visit,) = {row["visit"] for row in rows}
     assert visit

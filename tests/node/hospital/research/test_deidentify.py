@@ -13,6 +13,7 @@ from node.formats.fhir.elements import find_validation_errors, type_definition_o
 from node.formats.fhir.extensions import VISIT_CANCELLED
 from node.hospital.research.deidentify import Deidentifier, parse_source_resource
 from node.hospital.research.private_topics import has_unclassifiable_code
+from node.summary_definition import MODIFIERS
 from tests.support.clinical_files import hl7_message
 from tests.support.source_tree import ROOT
 from tests.support.study_resources import HL7, ICD, LOINC, concept, diagnosis, result
@@ -40,7 +41,7 @@ def with_name_everywhere(value, kind, depth=0):
     elements = type_definition_of(kind).elements
     for name, element in elements.items():
         is_other_form = any(elements[each].group == element.group for each in value.keys() & elements.keys() - {name})
-        is_skipped = name in ("modifierExtension", "contained", "focus")
+        is_skipped = name in ("modifierExtension", "contained", *MODIFIERS)
         if is_skipped or is_other_form or (name == "system" and name in value):
             continue
         if name == "extension":
