@@ -29,10 +29,11 @@ class FileToPull(Struct, forbid_unknown_fields=True, omit_defaults=True):
 
 
 class DeletedResources(Struct, forbid_unknown_fields=True):
-    """The names of resources that the EHR has deleted."""
+    """The names of resources that the EHR has deleted, and the time of the export that says so."""
 
     names: Annotated[list[ResourceName], Meta(max_length=100)]
     system: ShortText = ""
+    time_ms: Annotated[int, Meta(ge=0)] = 0
 
 
 class MessagesToRetry(Struct, forbid_unknown_fields=True):

@@ -110,6 +110,7 @@ _PAGE = "see docs/operating/ehr.md"
 _EXPORTED = "chart in the EHR, as an export"
 # The words for the node's results (``IdentityVerdict``). Other results are shown as they are.
 _RESULTS = {"different": "added", "same": "were here", "older": "were here", "nothing": "were here"}
+_RESULTS["outdated"] = "skipped, because this export is older than what is here"
 # A standing is "linked" or "registered", or else the error code for which the patient was left out.
 _STANDINGS = {
     "linked": "had a chart",
@@ -602,11 +603,13 @@ def ingest_bulk_export(
             if missing == "withdraw" and not index.may_be_full():
                 raise usage_error(f"--missing withdraw requires a whole export, and {path} is partial", "leave it out")
             missing = missing or ("report" if index.may_be_full() else "")
-            standings, results, refused = _import_patients(session, index, missing, registers=not linked_only)
+            # The time of a file says when it was copied, and not how old its data is.
+            time_ms = index.extent.time_ms if (path / MANIFEST).is_file() else 0
+            standings, results, refused = _import_patients(session, index, missing, time_ms, registers=not linked_only)
             deleted = index.deleted()
     withdrawn = 0
     for first in range(0, len(deleted), DELETIONS_AT_ONCE):
-        some = DeletedResources(deleted[first : first + DELETIONS_AT_ONCE], system)
+        some = DeletedResources(deleted[first : first + DELETIONS_AT_ONCE], system, time_ms)
         withdrawn += _retry_while_busy(partial(call_operation, session, WITHDRAW_DELETED, some))[0].withdrawn
     _retry_while_busy(partial(session.node.post, REPORT_EXPORT.path(), _report(index, missing), SourceStatus))
     fields = {"patients": standings, "records": results, "problems": refused, "skipped": index.skipped}
@@ -662,12 +665,13 @@ def _report(index: BulkExportFileIndex, missing: str) -> dict[str, Any]:
 
 
 def _import_patients(
-    session: Session, index: BulkExportFileIndex, missing: str, *, registers: bool
+    session: Session, index: BulkExportFileIndex, missing: str, time_ms: int, *, registers: bool
 ) -> tuple[Counter[str], Counter[str], int]:
     """Return the patients by their registration status, the records by their result, and the number of problems."""
 
     def send(name: str, resources: Sequence[bytes], **more: object) -> ExportedPatient:
         stated = {"name": name, "patient": index.content(name), "resources": resources, "registers": registers}
+        stated |= {"time_ms": time_ms}
         stated |= {"survivor": survivor} if (survivor := _survivor(index, name)) else {}
         body = msgspec.msgpack.encode(stated | more)
         return _retry_while_busy(

@@ -243,7 +243,8 @@ def exported(network, tmp_path):
         manifest = {"transactionTime": f"2026-12-0{day}T00:00:00Z", "request": f"https://ehr.example/{request}"}
         if request:
             (folder / "manifest.json").write_text(json.dumps(manifest))
-        exit_code = network.run("source", "import", str(folder), *options, *NORTH).exit_code
+        done = network.run("source", "import", str(folder), *options, *NORTH)
+        exit_code, run.output = done.exit_code, done.stdout
         run.gaps = network.ask("record", "list", "--patient", did, *NORTH).get("incomplete", [])
         gaps = [each for each in run.gaps if each.get("as_of")]
         return exit_code, [(each["types"], each["as_of"][:10] if request else "") for each in gaps]
@@ -375,3 +376,44 @@ def test_nothing_is_exported_if_the_entries_cannot_be_left(network, tmp_path):
         refusal = network.refusal("source", "export", str(tmp_path / "a"), *NORTH, exit_code=1)
 
         assert (refusal["code"], ehr.requests) == ("log.failed", [])
+
+
+def warfarin(status):
+    order = {"resourceType": "MedicationRequest", "id": "m1", "status": status, "intent": "order"}
+    return order | {"subject": {"reference": "Patient/p1"}, "medicationCodeableConcept": {"text": "Warfarin 5 mg"}}
+
+
+CHANGES = "$export?_since=2026-12-01T00:00:00Z"
+
+
+@pytest.mark.parametrize(
+    ("newer", "request_of_newer", "categories"),
+    [
+        ([warfarin("stopped")], CHANGES, ["condition", "medication"]),
+        ([warfarin("stopped"), ASTHMA], "$export", ["condition", "medication"]),
+        ([deletion("MedicationRequest/m1")], CHANGES, ["condition"]),
+        ([ASTHMA], "$export", ["condition"]),
+    ],
+    ids=["changed", "changed in a whole export", "deleted", "no longer exported"],
+)
+def test_an_older_export_adds_only_what_no_later_one_has_decided(
+    network, exported, newer, request_of_newer, categories
+):
+    exported(2, PIA, *newer, request=request_of_newer)
+
+    assert exported(1, PIA, warfarin("active"), ASTHMA) == (0, [])
+
+    assert sorted(standings(network, exported.did)) == [(each, False) for each in categories]
+    assert "skipped, because this export is older" in exported.output
+
+
+def test_an_older_export_ends_no_protection_and_a_later_one_does(network, exported):
+    def labelled(code):
+        return PIA | {"meta": {"security": [{"code": code}]}}
+
+    policies = []
+    for day, code in ((2, "V"), (1, "N"), (3, "N")):
+        exported(day, labelled(code), ASTHMA)
+        policies.append(network.nodes["north"].protections.policy_for([f"{SYSTEM}|4711"]))
+
+    assert policies == ["closed", "closed", "open"]

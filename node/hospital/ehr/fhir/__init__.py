@@ -19,6 +19,7 @@
 | ``rewind`` | copies again what a reopening of the ledger has dropped |
 | ``coverage`` | computes a chart's gaps |
 | ``bulk`` | fetches a Bulk Data export, and indexes it by patient. ``exports`` ingests it |
+| ``export_times`` | keeps an older export from undoing a later one |
 | ``inventories`` | records what an export is missing, and reports it to readers |
 | ``unassigned`` | withholds what came during a wrong merge, until the desk has assigned it |
 | ``type_checks`` | tells the operator which parts of the summary the EHR does not give |

@@ -14,12 +14,14 @@ from typing import Any, NamedTuple
 import msgspec
 
 from caretrace.keys.did import encode_did
+from node.formats.analysis.bundles import INLINED_TYPES
 from node.formats.analysis.identity_keys import references_and_urls_in, to_relative_reference
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import parse_resource
 from node.formats.fhir.mrn import Mrn, is_resource_id
 from node.formats.fhir.patient_matching import demographics_of
 from node.hospital.ehr.fhir.client import NAME, EhrClient, relative_reference_of
+from node.hospital.ehr.fhir.export_times import ExportTimeStore
 from node.hospital.ehr.fhir.ingest import EhrIngester, SyncResult
 from node.hospital.ehr.fhir.inventories import BulkExportReconciler, ExportedResourceList
 from node.hospital.ehr.fhir.merges import PatientMergeReconciler
@@ -90,6 +92,7 @@ class BulkImporter:
         self._ingester = ingester
         self._synchroniser = synchroniser
         self._merges = merges
+        self._times = ExportTimeStore(data_keys)
         self.inventories = inventories
 
     async def import_patient(
@@ -101,16 +104,21 @@ class BulkImporter:
         *,
         registers: bool,
         survivor: bytes = b"",
+        time_ms: int = 0,
     ) -> ChartImportResult:
         """Ingest resources of the patient ``Patient/id``. ``stated`` is that resource, if the export has it.
 
         ``survivor`` is the Patient of the export that replaces it.
         With an ``inventory``, also find the records that the export no longer has.
+        What is newer here than the export's ``time_ms`` stays as it is, and has the outcome ``outdated``.
 
         Raises:
             EhrError, IngestError, LabelKeyUnavailableError, PatientRegistrationError, VaultError: try again later.
         """
         nothing = SyncResult({}, [])
+        is_outdated = bool(await in_thread(self._times.find_outdated, name, [name], time_ms, {}))
+        remembered = await in_thread(_PATIENTS.open(self._data_keys).get, name) if is_outdated else None
+        stated, survivor = (b"", b"") if remembered else (stated, survivor)
         try:
             person = await self._person(name, stated, survivor)
         except (FhirError, ValueError, RecursionError):
@@ -125,10 +133,12 @@ class BulkImporter:
             return ChartImportResult(None, "patient.unknown", nothing)
         # Labels and opt-outs come first, because they may forbid the registration. A Patient that was only remembered
         # has no labels.
-        if (stated and len(person.ids) == 1) or "meta" in resource:
+        if not is_outdated and ((stated and len(person.ids) == 1) or "meta" in resource):
             protections = self._registrar.protections
             await protections.learn(mrns, protections.read_labels(person.resources))
-        await self._synchroniser.opt_outs.learn_from(mrns, person, resources)
+        outdated = await self._note_times(name, chart, [*resources, *[name] * bool(stated)], inventory, time_ms)
+        current = {each: content for each, content in resources.items() if each not in outdated}
+        await self._synchroniser.opt_outs.learn_from(mrns, person, current)
         if obstacle := await in_thread(self._obstacle, mrns, is_known):
             return ChartImportResult(None, obstacle, nothing)
         try:
@@ -148,12 +158,24 @@ class BulkImporter:
         own = person._replace(resources=person.resources[-1:])
         tally = await self.inventories.compare(patient, own, inventory) if inventory else nothing
         if resources:
-            medicines = {} if self._ehr.base else await in_thread(self._medicines, resources)
-            filed = await self._synchroniser.ingest_export(patient, person, medicines | {**resources})
-            tally = SyncResult(tally.outcomes | filed.outcomes, filed.problems)
+            medicines = {} if self._ehr.base else await in_thread(self._medicines, current)
+            filed = await self._synchroniser.ingest_export(patient, person, medicines | current)
+            skipped = dict.fromkeys(outdated - {name}, "outdated")
+            tally = SyncResult(tally.outcomes | filed.outcomes | skipped, filed.problems)
         return ChartImportResult(patient, "registered" if is_new else "linked", tally)
 
-    async def delete(self, names: Sequence[str], system: str) -> int:
+    async def _note_times(
+        self, patient: str, chart: bytes | None, names: list[str], inventory: ExportedResourceList | None, time_ms: int
+    ) -> set[str]:
+        """Store an export's time for its resources, and return the outdated ones. Parts go with what refers to them."""
+        names = [each for each in names if each.partition("/")[0] not in INLINED_TYPES]
+        copied_ms = await self.inventories.copied_ms(chart, names) if chart and time_ms else {}
+        outdated = await in_thread(self._times.find_outdated, patient, names, time_ms, copied_ms)
+        whole_kinds = inventory.whole_kinds if inventory else ()
+        await in_thread(self._times.record, patient, {*names} - outdated, time_ms, whole_kinds)
+        return outdated
+
+    async def delete(self, names: Sequence[str], system: str, time_ms: int = 0) -> int:
         """Withdraw the records of deleted resources, and return how many were current.
 
         ``system`` names imports or a service client whose records came from the same EHR.
@@ -162,6 +184,7 @@ class BulkImporter:
             IngestError, LabelKeyUnavailableError, VaultError: try again later.
         """
         origins = [(each, EHR_SYSTEM) for each in (self._ehr.base, UNKNOWN_SERVER) if each]
+        await in_thread(self._times.record_deletions, names, time_ms)
         count = 0
         for name in names:
             for server, sender in (*origins, *([("", system)] if system else ())):

@@ -63,6 +63,12 @@ class ExportedResourceList(msgspec.Struct, forbid_unknown_fields=True, kw_only=T
     failed: _Kinds = []
     covered: _Kinds = []
 
+    @property
+    def whole_kinds(self) -> set[str]:
+        """The types of which the export has all of the patient's resources."""
+        is_whole = self.missing in ("report", "withdraw") and WHOLE_CHART not in self.failed
+        return {*self.covered} - {*self.failed} if is_whole else set()
+
 
 class ExportReport(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
     """An export of the ``kinds`` of a ``group``, or of all patients, with all changes after ``since_ms``.
@@ -107,6 +113,16 @@ class BulkExportReconciler:
         unasked = tuple(kind for kind in kinds if kind not in exported and not any(e.concerns([kind]) for e in gaps))
         gaps += [CoverageGap("not_copied", unasked)] if unasked else []
         return ChartSyncCoverage(lacks=(*gaps,), read_ms=tuple(each for each in exported.items() if each[0] in kinds))
+
+    async def copied_ms(self, patient: bytes, names: Iterable[str]) -> dict[str, int]:
+        """Return, for those resources that a chart has, when their type was last exported or searched."""
+        copies = await self._progress.copies(patient)
+        readings = (await self._progress.of(patient)).readings
+        kinds = ((name, name.partition("/")[0]) for name in names if name in copies.entries)
+        return {
+            name: max(copies.exported.get(kind, 0), readings[kind].time_ms if kind in readings else 0)
+            for name, kind in kinds
+        }
 
     async def report(self, export: ExportReport) -> None:
         """Store the failures of an export. Drop the earlier ones whose types, patients and period it covers."""
