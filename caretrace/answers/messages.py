@@ -1,8 +1,8 @@
 """Responses about the messages between patients and hospitals: requests, their answers, and notices."""
 
-from msgspec import Struct
+from msgspec import UNSET, Struct
 
-from caretrace.answers.fields import Did, Hex, Id, Time
+from caretrace.answers.fields import Did, Hex, Id, Omittable, Time
 from caretrace.answers.officer import KnownPatient
 
 
@@ -79,6 +79,8 @@ class ReceivedRequest(Struct, kw_only=True):
     ended: Time | None
     answer: str
     answered_by: str
+    # The refusal on the ledger that an answer has just sent.
+    transaction: Omittable[Hex] = UNSET
 
 
 class ReceivedRequests(Struct, kw_only=True):

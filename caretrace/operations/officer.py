@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from caretrace.answers import officer as answers
-from caretrace.answers.messages import ReceivedRequests
+from caretrace.answers.messages import ReceivedRequest, ReceivedRequests
 from caretrace.operations.operation import Operation, ShortText
 
 LISTED_MAX = 10_000
@@ -53,6 +53,16 @@ class RequestsQuestion(msgspec.Struct, forbid_unknown_fields=True, kw_only=True)
 
     patient: ShortText = ""
     limit: Annotated[int, msgspec.Meta(ge=1, le=REQUESTS_MAX)] = 200
+    by: ShortText = ""
+
+
+class NewAnswer(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
+    """The answer to the request with this ``id``."""
+
+    patient: ShortText
+    id: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{32}\Z")]
+    outcome: Literal["agreed", "declined"]
+    words: Annotated[str, msgspec.Meta(max_length=4000)]
     by: ShortText = ""
 
 
@@ -109,6 +119,7 @@ PATIENTS = Operation("POST /v1/officer/patients", OfficerSearch, answers.FoundPa
 COMPLAINT = Operation("POST /v1/officer/complaint", NewComplaint, answers.KnownPatient)
 COMPLAINTS = Operation("POST /v1/officer/complaints", PeriodQuestion, answers.OpenComplaints)
 REQUESTS = Operation("POST /v1/officer/requests", RequestsQuestion, ReceivedRequests)
+ANSWER = Operation("POST /v1/officer/answer", NewAnswer, ReceivedRequest)
 ACCOUNTS = Operation("POST /v1/officer/accounts", OfficerSearch, answers.FoundAccounts)
 PERSON = Operation("POST /v1/officer/person", AccountsQuestion, answers.AccountActivity)
 UNUSUAL = Operation("POST /v1/officer/unusual", PeriodQuestion, answers.UnusualLooks)

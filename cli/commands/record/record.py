@@ -49,6 +49,7 @@ from caretrace.client.session import Session
 from caretrace.client.writing import await_commit, commit_each
 from caretrace.keys.did import encode_did, is_did, parse_did
 from caretrace.keys.file_names import FileName
+from caretrace.operations import officer
 from caretrace.operations.record import (
     CORRECTION,
     CORRECTIONS,
@@ -66,7 +67,6 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import (
     CopyTakenBack,
     HoldRecord,
-    RefuseCorrection,
     RequestCorrection,
     TakeBackCopy,
     release_preimage,
@@ -585,15 +585,36 @@ def request_correction(session: Session, record_id: str, reason: str, who: str |
 def refuse_correction(session: Session, record_id: str, reason: str) -> CommandResult:
     """Refuse to correct a record, for the member of the node, and tell the patient why.
 
+    This answers her request, as a privacy officer does, and fails if one has agreed to it.
     If the patient is right, correct the record instead: record amend answers the request as well.
     """
     record = resolve_id_prefix(session, IdKind.RECORD, record_id)
     asked, _ = call_operation(session, CORRECTION, OneRecord(record))
-    speaker = _organisation(session, asked.custodian)
-    words = _encrypt_reason(session, reason, asked, (asked.patient, asked.requested_by), speaker=speaker)
-    arguments = RefuseCorrection(IdKind.RECORD.parse(record), words)
-    made = {"record": record}
-    return submit_payload(session, None, "record.refuse_correction", arguments, lambda _: made, sponsored=True)
+    if asked.status != "open":
+        raise _unanswerable("correction.not_found", f"the request is {asked.status} already")
+    if session.present_name(asked.custodian) != session.status.member:
+        raise _unanswerable("access.not_custodian", f"only {asked.custodian} can refuse to correct this record")
+    by = current_os_user_name()
+    question = officer.RequestsQuestion(patient=asked.patient, limit=officer.REQUESTS_MAX, by=by)
+    received, _ = call_operation(session, officer.REQUESTS, question)
+    requests = [each for each in received.requests if (each.kind, each.record) == ("correction", asked.record)]
+    waiting = [each for each in requests if each.outcome is None]
+    if not waiting or any(each.outcome == "agreed" for each in requests):
+        raise _unanswerable("message.ended", "a privacy officer has answered the request already")
+    started = time.monotonic()
+    answers = (
+        officer.NewAnswer(patient=asked.patient, id=each.id, outcome="declined", words=reason, by=by)
+        for each in waiting
+    )
+    sent = [call_operation(session, officer.ANSWER, each)[0].transaction for each in answers]
+    if not (transaction := next(filter(None, sent), None)):
+        raise _unanswerable("correction.not_found", "the request was ended meanwhile")
+    return await_commit_result(session, transaction, started, lambda _: {"record": record})
+
+
+def _unanswerable(code: str, detail: str) -> CareTraceError:
+    hint = "see: caretrace record correction RECORD. If your hospital has agreed, use: caretrace record amend"
+    return CareTraceError(code, detail, hint=hint)
 
 
 def _encrypt_reason(

@@ -2,9 +2,11 @@
 
 from pathlib import Path
 
+import httpx
 import pytest
 
 from tests.support.operated_nodes import Operated
+from tests.support.patience import PATIENCE_S
 
 
 def add_record(network: Operated) -> str:
@@ -35,6 +37,42 @@ def test_the_hospital_sees_what_is_wrong_and_the_patient_why_it_was_refused(shar
     assert (hers["reason"], hers["refusal_reason"]) == ("not my blood group", "tested twice")
     trail = shared.ask("audit", "patient", "pia", "--node", "south")["entries"]
     assert [line["action"] for line in trail[-2:]] == ["request-correction", "refuse-correction"]
+
+
+def post(shared: Operated, path: str, **body: str) -> dict:
+    transport = httpx.HTTPTransport(uds=str(shared.folder / "north/run/node.sock"))
+    with httpx.Client(transport=transport, timeout=PATIENCE_S) as client:
+        return client.post(f"http://node{path}", json=body).raise_for_status().json()
+
+
+def requests_about(shared: Operated, record: str) -> list[dict]:
+    patient = shared.ask("key", "show", "pia")["did"]
+    found = post(shared, "/v1/officer/requests", patient=patient)["requests"]
+    return [each for each in found if each["record"] == record]
+
+
+def test_the_command_answers_her_request_as_an_officer_does(shared: Operated) -> None:
+    record = add_record(shared)
+    shared.ask(*ask(record))
+
+    shared.ask("record", "refuse-correction", record, "--reason", "tested twice", "--node", "north")
+
+    assert [(each["outcome"], each["answer"]) for each in requests_about(shared, record)] == [
+        ("declined", "tested twice")
+    ]
+
+
+def test_the_command_cannot_refuse_what_an_officer_has_agreed_to(shared: Operated) -> None:
+    record = add_record(shared)
+    shared.ask(*ask(record))
+    (request,) = requests_about(shared, record)
+    answer = {"patient": request["author"], "id": request["id"], "outcome": "agreed", "words": "We will correct it."}
+    post(shared, "/v1/officer/answer", **answer)
+
+    refused = shared.ask("record", "refuse-correction", record, "--reason", "no", "--node", "north", exit_code=1)
+
+    assert refused["error"]["code"] == "message.ended"
+    assert shared.ask("record", "correction", record, "--node", "north")["status"] == "open"
 
 
 def test_a_key_that_cannot_open_a_reason_does_not_hide_what_the_hospital_can(shared: Operated) -> None:
