@@ -12,5 +12,6 @@ Where to find what:
 * ``vote_log``, ``accepted_log``: write-ahead logs of votes and of pending transactions.
 * ``files``: the paths in the data folder, and crash-safe ways to create and replace them.
 * ``sqlite``: opens the files in which a node keeps data that is not on the ledger.
+* ``journal``, ``recorded_sqlite``: hand each change of such data to the node's journal.
 * ``merkle``, ``schema``: keep old import paths working.
 """

@@ -10,6 +10,8 @@ from pathlib import Path
 from typing import Literal
 
 from storage.files import make_folder
+from storage.journal import is_recorded
+from storage.recorded_sqlite import RecordedConnection, schema_versions
 
 DAMAGED = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_TOOBIG}
 """No value that we store is near SQLite's limit of 1 GB, so one that is too big has a damaged length."""
@@ -40,6 +42,7 @@ class FileSchema:
         journal: ``DELETE`` suits a file that is opened for one transaction at a time.
         pragmas: settings of each connection, such as ``secure_delete = ON``.
         page_bytes: the size of a page in a new file.
+        is_journaled: False only if no restore needs the file, or its changes enter the journal in another way.
     """
 
     tables: str
@@ -47,6 +50,7 @@ class FileSchema:
     journal: Literal["WAL", "DELETE"] = "WAL"
     pragmas: Sequence[str] = ()
     page_bytes: int = 4096
+    is_journaled: bool = True
 
     def open(self, path: Path) -> sqlite3.Connection:
         """Open, create or migrate a file. Callers with several threads need a lock of their own.
@@ -58,8 +62,11 @@ class FileSchema:
         if not path.exists():
             make_folder(path.parent)
             os.close(os.open(path, os.O_CREAT | os.O_RDWR, 0o600))
-        with _checked(sqlite3.connect(path, timeout=BUSY_S, check_same_thread=False), path) as connection:
+        factory = RecordedConnection if self.is_journaled and is_recorded(path) else sqlite3.Connection
+        opened = sqlite3.connect(path, timeout=BUSY_S, check_same_thread=False, factory=factory)
+        with _checked(opened, path) as connection:
             version = self._version(connection, path)
+            at_open = schema_versions(connection)
             if not connection.execute("PRAGMA page_count").fetchone()[0]:
                 connection.execute(f"PRAGMA page_size = {self.page_bytes}")
                 connection.execute(f"PRAGMA application_id = {secrets.randbelow((1 << 31) - 1) + 1}")
@@ -69,6 +76,8 @@ class FileSchema:
                 connection.executescript(self.tables)
             while version < len(self.migrations):
                 version = self._migrate(connection, path)
+            if isinstance(connection, RecordedConnection):
+                connection.begin_recording(path, at_open)
             return connection
 
     def open_read_only(self, path: Path, *, is_changing: bool = True) -> sqlite3.Connection:
@@ -97,6 +106,8 @@ class FileSchema:
         self.open(path).close()
         connection.execute("ATTACH ? AS old", (str(path),))
         try:
+            if isinstance(connection, RecordedConnection):
+                connection.record_next_commit_whole()
             with connection:
                 yield
         finally:
@@ -131,6 +142,7 @@ def compact(connection: sqlite3.Connection) -> bool:
     Return False if a reader still needs the old pages. Then call it again later.
     """
     connection.execute("VACUUM")
+    connection.commit()  # For the journal: row ids may have changed.
     return checkpoint_wal(connection)
 
 

@@ -13,6 +13,7 @@
 * ``machine_checks``, ``machine_watch``: the checks that a node shares with ``doctor``.
 * ``settings_watch``, ``admin_log``, ``membership_log``: report changed settings, commands, and changes of the members.
 * ``scheduled_backups``, ``at_rest``: make backups, and encrypt files of older releases.
+* ``journal``: runs the journal of private writes, and tells the members when it falls behind.
 * ``block_sources``, ``ledger_rebuild``: read a ledger for its archive, and rebuild it from there.
   ``signature_process`` verifies ahead of the rebuild.
 * ``adoptions``: imports the backup of a member that this one succeeds.

@@ -83,6 +83,7 @@ from node.ledger.contracts.log_checkpoints import LOG_CHECKPOINTS
 from node.ledger.contracts.record_state import holder_entries_of, load_holders
 from node.ledger.views.people import all_patients
 from node.settings.home import Home
+from storage.journal import report_unrecorded_change
 from storage.sqlite import FileDamagedError
 
 POLL_EVERY_S = 30.0
@@ -250,6 +251,8 @@ class _Adoption:
         facts = self._component(DeduplicationFactStore)
         await facts.read_all(partial(link_related_records, facts, self._component(WholePartLinkService)))
         self._stores.close()
+        # The command has copied the large records, beside the journal.
+        await in_thread(report_unrecorded_change, self._old.path.parent, f"the backup of {self._member} was adopted")
         for folder in (*older, self._old.path):
             # Renamed first, so that half a backup is never taken for a whole one.
             gone = folder.with_name(f".{folder.stem}.done")

@@ -1,7 +1,8 @@
 """Makes the node's own backups, and counts the records that no backup has yet.
 
 Each backup is ``caretrace backup create`` in a process of its own, so it never delays the node. That command records
-its result for the operator alerts. The node itself never touches the folder of backups: a share may fail or hang.
+its result for the operator alerts. Only the journal's sender touches the folder of backups from within the node: a
+share may fail or hang.
 The ledger is archived by a second process, so that its first run, which may take hours, delays no backup of records.
 """
 
@@ -15,6 +16,7 @@ from contextlib import suppress
 import msgspec
 import trio
 
+from node.hospital.backup.journal.writer import Journal
 from node.hospital.backup.ledger.status import is_archive_scheduled, read_archive_status, write_archive_status
 from node.hospital.backup.sets import read_backup_status, write_backup_status
 from node.hospital.member.threads import in_thread
@@ -28,6 +30,7 @@ log = logging.getLogger("caretrace.runtime")
 
 FIRST_S = 30.0
 COUNT_EVERY_S = 15.0
+_CHAINS_EVERY_S = 0.5
 
 
 class _ArchiveOutput(msgspec.Struct, frozen=True):
@@ -37,6 +40,7 @@ class _ArchiveOutput(msgspec.Struct, frozen=True):
 class _CommandOutput(msgspec.Struct):
     """What the node reads of the command's JSON."""
 
+    backup: str = ""
     same_disk: bool = False
     repaired: list[str] = []
     ledger: _ArchiveOutput = _ArchiveOutput()
@@ -46,13 +50,18 @@ class BackupScheduler:
     """The backups of one home.
 
     Attributes:
+        journal: the node's journal, whose new chains need a backup.
         unsaved: how many records this node has accepted since the last backup began, scheduled or not.
         is_on_own_disk: whether the last backup went to the store's disk alone, so that both are lost together.
         archiving_since_ms: when the process that archives the ledger has started; None if none runs.
     """
 
     def __init__(self, home: Home, config: Config, store: CustodyStore, is_in_service: Callable[[], bool]) -> None:
-        """Make backups only while the home ``is_in_service``: those of a restored copy would replace newer ones."""
+        """Make backups only while the home ``is_in_service``, or continues its journal.
+
+        The backups of a restored copy would replace newer ones.
+        """
+        self.journal: Journal | None = None
         self._home = home
         self._config = config
         self._folder = home.resolve(config.backup_folder)
@@ -84,22 +93,45 @@ class BackupScheduler:
             self.unsaved += more
 
     async def _repeat(self) -> None:
-        await trio.sleep(FIRST_S)
+        await self._pause(trio.current_time() + FIRST_S, after=None)
         async with trio.open_nursery() as nursery:
             while True:
                 due = trio.current_time() + 60 * self._config.backup_minutes
-                if self._is_in_service():
+                chain = self._chain_without_backup()
+                if self._may_back_up():
                     await self.back_up()
                     if is_archive_scheduled(self._config) and self.archiving_since_ms is None:
                         nursery.start_soon(self.archive_ledger)
                 # After a slow backup, leave the disk to the node for a moment.
-                await trio.sleep_until(max(due, trio.current_time() + FIRST_S))
+                await self._pause(max(due, trio.current_time() + FIRST_S), after=chain)
+
+    async def _pause(self, due: float, after: str | None) -> None:
+        """Wait for the next backup. A new chain of the journal needs one at once, and soon again if that has failed."""
+        retry = trio.current_time() + FIRST_S
+        with trio.move_on_at(due):
+            while self.journal:
+                chain = self._chain_without_backup()
+                if chain and self._may_back_up() and (chain != after or trio.current_time() >= retry):
+                    return
+                await trio.sleep(_CHAINS_EVERY_S)
+            await trio.sleep_forever()
+
+    def _chain_without_backup(self) -> str | None:
+        return self.journal.chain_without_backup if self.journal else None
+
+    def _may_back_up(self) -> bool:
+        if self.journal and self.journal.is_old_copy:
+            return False
+        return self._is_in_service() or bool(self.journal and self.journal.is_sending)
 
     async def back_up(self) -> None:
         """Make one backup of the records."""
+        chain = self._chain_without_backup()
         output = await self._run_command("records", self._report_failure)
         if output is None:
             return
+        if self.journal and chain and output.backup:
+            await in_thread(self.journal.on_backup, chain)
         self.is_on_own_disk = output.same_disk and not self._config.backup_bucket
         if output.repaired:
             log.warning("check the disk of %s: repaired from the bucket: %s", self._folder, ", ".join(output.repaired))

@@ -49,8 +49,8 @@ BELOW_THE_FEATURES = (
         pytest.param(r"peers\.request\(", set(), id="a request by hand: use a PeerRpcMethod"),
         pytest.param(
             r"sqlite3\.connect\(",
-            # Backups copy and check files of any kind.
-            {"node/hospital/backup/snapshots.py"},
+            # Backups copy, check and replay files of any kind.
+            {"node/hospital/backup/snapshots.py", "node/hospital/backup/journal/replay.py"},
             id="a file without a version: use a FileSchema",
         ),
     ],

@@ -7,7 +7,7 @@ import pytest
 from tests.support.source_tree import ROOT
 
 # What a node loads only when it needs it: login tokens, vaults in S3, the text of PDFs, and backups.
-SELDOM_USED = {"hl7", "joserfc", "obstore", "pydicom", "pypdf", "pyrage"}
+SELDOM_USED = {"hl7", "joserfc", "obstore", "pydicom", "pypdf"}
 HTTP_CLIENTS = {"httpx", "requests"}
 LOAD_NODE = "from node.runtime.libp2p_loading import load_libp2p; load_libp2p(); import node.runtime.process"
 

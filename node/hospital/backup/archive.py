@@ -45,8 +45,10 @@ _CONFIG = "config.toml"
 _FILES = (_CONFIG, "genesis.json", "card.json", "network.invite", "network.recovery", "network.addresses")
 _DATABASES = ("book.db", "events.db")
 _NAME = re.compile(
-    r"\A(?:[a-z]+\.[a-z]+|(keys|datakeys|logins|own_log|staff|trade)/([A-Za-z0-9][A-Za-z0-9._-]{0,127}))\Z"
+    r"\A(?:[a-z]+\.[a-z]+|(keys|datakeys|logins|own_log|staff|trade|(?:logins|trade)/owed|own_log\.waiting)"
+    r"/([A-Za-z0-9][A-Za-z0-9._-]{0,127}))\Z"
 )
+_OWED = "owed"
 _PARTS = "parts/"
 """Before the name of a file, for the list of its chunks. Release 0.6.0 refuses it, and so cannot overlook the file."""
 _LIST_BYTES_MAX = 8 << 20
@@ -222,6 +224,7 @@ def _read_archive(file: IO[bytes], paths_for: PathsFor, only: str) -> tuple[byte
 def restore_paths_for(home: Home, config: Config) -> PathOf:
     """Return where files of an archive belong in a home with these settings."""
     folders = {DATA_KEYS: home.resolve(config.data_keys), TRADE: home.resolve(config.trade)}
+    folders[f"{TRADE}/{_OWED}"] = folders[TRADE] / _OWED
 
     def place(name: str) -> Path:
         folder, _, rest = name.rpartition("/")
@@ -248,6 +251,9 @@ def _small_files(home: Home, config: Config) -> Iterator[tuple[str, Path]]:
         DATA_KEYS: home.resolve(config.data_keys),
         "logins": home.logins_folder,
         "staff": home.staff_folder,
+        f"logins/{_OWED}": home.logins_folder / _OWED,
+        f"{TRADE}/{_OWED}": home.resolve(config.trade) / _OWED,
+        home.waiting_entries_folder.name: home.waiting_entries_folder,
     }
     for folder, path in folders.items():
         if not path.is_dir():

@@ -33,6 +33,7 @@ from itertools import islice
 from pathlib import Path
 from secrets import token_hex
 from tempfile import TemporaryDirectory
+from time import time_ns  # noqa: TID251 - only commands restore
 from typing import IO, NamedTuple
 
 from msgspec import Struct
@@ -54,6 +55,10 @@ from node.hospital.backup.archive import (
 )
 from node.hospital.backup.damage import find_damage_in_recent_files, find_unreadable_sets, is_file_intact
 from node.hospital.backup.encryption import encrypt_to_file
+from node.hospital.backup.journal.replay import ReplayTarget, continue_chain, newest_settings, replay_journal
+from node.hospital.backup.journal.restore_point import RestorePoint, write_restore_point
+from node.hospital.backup.journal.spans import expire_journal, saving_span
+from node.hospital.backup.journal.spool import remove_spool
 from node.hospital.backup.ledger.keys import load_archive_keys
 from node.hospital.backup.retention import expired_backup_sets, sets_to_thin_out
 from node.hospital.backup.sets import (
@@ -201,6 +206,7 @@ def create_backup(
         gone += _expire(
             backups, expired_backup_sets(names, now - oldest).union(sets_to_thin_out(names, now) if thins else ())
         )
+        expire_journal(backups)
         unreadable = find_unreadable_sets(backups)
         left = (each for each in overwritten if Path(each).stem not in unreadable and (backups.folder / each).exists())
         damage = unreadable | {each: _OVERWRITTEN for each in left if not is_file_intact(backups, each)}
@@ -227,9 +233,12 @@ def _write_set(
     # Files, then rows, then ciphertext: a file may become a row, and a key has its ciphertext already.
     gaps = _unusable_files(FileInventory(home, config), now)
     write = partial(write_archive, home=home, config=config, shared=logs, gaps=gaps)
-    digest, size_bytes = _write_encrypted_archive(backups.archive_file(name), recipients, write)
-    stored = None if is_store_unused(place) else back_up_custody_store(place, backups, recipients, overwritten)
-    blobs, copied, damaged = _copy_vault(home, config, backups, progress, stored.copy if stored else None, overwritten)
+    with saving_span(home, backups, name):
+        digest, size_bytes = _write_encrypted_archive(backups.archive_file(name), recipients, write)
+        stored = None if is_store_unused(place) else back_up_custody_store(place, backups, recipients, overwritten)
+        blobs, copied, damaged = _copy_vault(
+            home, config, backups, progress, stored.copy if stored else None, overwritten
+        )
     content = BackupSetManifest(
         member=config.name,
         chain_id=chain_id.hex(),
@@ -546,12 +555,16 @@ _RESTORED_FROM = "this home was restored from the backup "
 
 @dataclass(frozen=True, slots=True)
 class RestoredHome:
-    """A restored home: its member, how many ciphertexts it has, and which ciphertexts and files it lacks, and why."""
+    """A restored home: its member, how many ciphertexts it has, and which ciphertexts and files it lacks, and why.
+
+    The ``point`` says up to when it has every write.
+    """
 
     member: str
     blobs: int
     missing: dict[str, str]
     missing_files: dict[str, str]
+    point: RestorePoint
 
 
 def restore_home(
@@ -561,7 +574,7 @@ def restore_home(
     home: Home,
     progress: Progress,
 ) -> RestoredHome:
-    """Restore a home from a set; after an interruption, the same command continues.
+    """Restore a home from a set and the journal; after an interruption, the same command continues.
 
     Raises:
         BackupError: the home is not empty, or the set is unreadable. A folder without settings is not a home yet.
@@ -595,6 +608,10 @@ def restore_home(
     records = len(_key_files(place) if place.keys.is_dir() else ()) + (content.store.records if content.store else 0)
     if isinstance(config.vault, str) and (count := records - content.ciphertexts) > 0:
         lost[f"{count} of {records} records"] = "there is a data key but no ciphertext"
+    replayed = replay_journal(backups, name, identities, ReplayTarget.of(home, config))
+    settings = newest_settings(settings, replayed)
+    continue_chain(home, config, replayed)
+    write_restore_point(home, point := replace(replayed.point, restored_ms=time_ns() // 1_000_000))
     node_key = load_key_file(home.key_file).public["node"]
     mark_votes_lost(home.resolve(config.data), node_key, _RESTORED_FROM + name)
     # One sync for everything: an older backup has a file for each of a million records.
@@ -602,7 +619,7 @@ def restore_home(
     # Last, so that a home with settings is complete.
     write_private(home.config_file, settings, replace=True)
     (home.path / _MARKER).unlink()
-    return RestoredHome(config.name, content.ciphertexts - len(missing), missing | lost, months)
+    return RestoredHome(config.name, content.ciphertexts - len(missing), missing | lost, months, point)
 
 
 def describe_missing_rows(backups: BackupFolder, name: str, advice: str = "") -> dict[str, str]:
@@ -675,6 +692,7 @@ def restore_file(
             backup_ms = backup_set_start_time(chosen).timestamp() * 1000
             write_private(path.with_suffix(RESTORED_SUFFIX), b"%d" % backup_ms, replace=True)
         aside = home.path / "replaced" / f"{path.name}.{token_hex(4)}" if path.exists() else None
+        remove_spool(home)  # Later entries would not fit the file in the newest backup.
         # SQLite would apply the old file's journal to the new one.
         for ending in ("-wal", "-shm", "-journal", ""):
             if aside and Path(f"{path}{ending}").exists():

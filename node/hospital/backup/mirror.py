@@ -1,7 +1,8 @@
 """Keeps a copy of a folder of backups in a bucket, and fetches that copy again.
 
 Each file is one object with the file's path as its name. A set's description is sent last and removed first, so every
-set in the bucket is complete. A journal in the folder has the state of each file when it was sent or fetched.
+set in the bucket is complete. ``uploaded.json`` has the state of each file when it was sent or fetched.
+The node sends the files of its ``journal`` itself.
 Damage never spreads to the bucket: a file that is damaged or lost in the folder is fetched from there instead.
 """
 
@@ -22,6 +23,8 @@ from node.hospital.backup.damage import (
     is_file_intact,
     is_set_manifest,
 )
+from node.hospital.backup.journal.destination import download_journal
+from node.hospital.backup.journal.spans import expire_journal_in_bucket
 from node.hospital.backup.sets import BackupError, BackupFolder
 from node.hospital.vault.tombstones import FILE as TOMBSTONES
 from storage.files import make_folder
@@ -49,7 +52,8 @@ def upload_backups(backups: BackupFolder, bucket: "S3Bucket", progress: Progress
     """
     with backups.writing(), _transfer_journal(backups) as note:
         here = backup_file_change_stamps(backups)
-        there = _objects(bucket)
+        objects = bucket.lengths()
+        there = _of_backups(objects)
         if foreign := sorted(filter(is_set_manifest, there.keys() - here.keys() - note.keys())):
             detail = f"the bucket has backups that {backups.folder} lacks, such as {foreign[-1]}"
             advice = "stop any other node that uses it, and fetch them into that folder: caretrace backup download"
@@ -71,6 +75,7 @@ def upload_backups(backups: BackupFolder, bucket: "S3Bucket", progress: Progress
         expired = there.keys() - here.keys()
         bucket.delete([name for name in expired if is_set_manifest(name)])
         bucket.delete([name for name in expired if not is_set_manifest(name)])
+        expire_journal_in_bucket(backups, bucket, objects)
         for name in note.keys() - here.keys():
             del note[name]
     return UploadResult(len(new), sorted(fetched - damaged), sorted(damaged))
@@ -83,7 +88,7 @@ def download_backups(bucket: "S3Bucket", backups: BackupFolder, progress: Progre
         BackupError: the bucket has no backup.
         VaultError: the object store refuses, or does not answer. The next call continues.
     """
-    there = _objects(bucket)
+    there = _of_backups(objects := bucket.lengths())
     if not any(map(is_set_manifest, there)):
         advice = (
             "If its objects were deleted and it keeps versions, as with object lock, remove their delete markers: "
@@ -99,7 +104,7 @@ def download_backups(bucket: "S3Bucket", backups: BackupFolder, progress: Progre
         for count, name in enumerate(new, 1):
             note[name] = _fetch(bucket, backups, name, there[name])
             progress(count, len(new))
-    return len(new)
+        return len(new) + download_journal(bucket, objects, backups.folder)
 
 
 def _fetch(bucket: "S3Bucket", backups: BackupFolder, name: str, length: int) -> FileState:
@@ -113,9 +118,9 @@ def _in_order(names: Iterable[str]) -> list[str]:
     return sorted(names, key=lambda name: (is_set_manifest(name), name))
 
 
-def _objects(bucket: "S3Bucket") -> dict[str, int]:
+def _of_backups(objects: dict[str, int]) -> dict[str, int]:
     """List the files of backups. Other objects are neither removed nor fetched: their names may be any path."""
-    return {name: length for name, length in bucket.lengths().items() if BACKUP_FILE.match(name)}
+    return {name: length for name, length in objects.items() if BACKUP_FILE.match(name)}
 
 
 @contextmanager

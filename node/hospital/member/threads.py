@@ -7,6 +7,7 @@ from typing import TypeVar, TypeVarTuple
 import trio
 
 from node.hospital.member.priorities import thread_turn
+from storage.journal import waiting_at_end
 
 THREADS_MAX = 16
 SWITCH_S = 0.0005
@@ -41,8 +42,14 @@ async def in_thread(function: Callable[[*Arguments], T], *arguments: *Arguments,
     """Call a function that blocks on a disk or an object store, in one of at most ``THREADS_MAX`` threads.
 
     With ``reads_only``, a cancelled caller does not wait for the end of the call. So a node can stop at once.
+    The thread waits for the journal once, at the end, when it holds no lock.
     """
     async with thread_turn():
         return await trio.to_thread.run_sync(  # type: ignore[call-arg]  # The types are of an older trio.
-            function, *arguments, limiter=disk_thread_limiter(), abandon_on_cancel=reads_only
+            _call, function, arguments, limiter=disk_thread_limiter(), abandon_on_cancel=reads_only
         )
+
+
+def _call(function: Callable[[*Arguments], T], arguments: tuple[*Arguments]) -> T:
+    with waiting_at_end():
+        return function(*arguments)

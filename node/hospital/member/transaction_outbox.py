@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from hashlib import sha256
+from io import BytesIO
 from pathlib import Path
 
 import trio
@@ -33,6 +34,7 @@ from node.hospital.member.custodian import NONCE_BYTES, payer_for
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Worker
 from node.ledger.execution.includable import TransactionRejection
+from storage import journal
 
 log = logging.getLogger("caretrace.custody")
 
@@ -168,7 +170,8 @@ class TransactionOutbox(Worker[Path]):
                 self._folder.mkdir(mode=0o700)
                 sync_folder(self._folder.parent)
             for path, signed in transactions.items():
-                write_private(path, signed.envelope, replace=True, is_durable=is_durable)
+                with journal.recording_file(path, partial(BytesIO, signed.envelope), sync=is_durable):
+                    write_private(path, signed.envelope, replace=True, is_durable=is_durable)
         except OSError as error:
             # A full disk must not prevent a recall.
             log.warning("cannot store a transaction in %s, so it will not be retried: %s", self._folder, error.strerror)
@@ -190,4 +193,5 @@ class TransactionOutbox(Worker[Path]):
 
 def _remove(path: Path) -> None:
     # Not synced: a transaction that comes back after a crash is looked up again.
-    path.unlink(missing_ok=True)
+    with journal.recording(path, journal.Removed, sync=False):
+        path.unlink(missing_ok=True)

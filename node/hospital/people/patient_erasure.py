@@ -42,6 +42,7 @@ from node.hospital.vault.table_rules import Components, Drop, ForgottenPatient, 
 from node.hospital.vault.tables import Table, erase_in_all_tables
 from node.hospital.vault.tombstones import TombstoneFile, tombstone_id
 from node.ledger.contracts.protocol import version_in_force
+from storage.journal import waiting_at_end
 
 NOTES_WAIT_S = 3.0
 """How long a request works on the search log. The rest is done in the background."""
@@ -321,6 +322,24 @@ class PatientErasureService(Worker[str]):
     async def record_registration(self, chart: bytes, mrn: str) -> None:
         """Have the other members keep a new chart's MRN. It is written as a move, which release 0.7.0 can read."""
         await self._store_and_announce(Tombstone("move", self._context.wall_ms(), chart, (mrn,), "", encode_did(chart)))
+
+    async def record_journal_mark(self, time_ms: int) -> None:
+        """Have the other members keep that this node's journal has fallen behind."""
+
+        def store() -> list[bytes]:
+            with waiting_at_end() as waits:
+                made = self._store([Tombstone("behind", time_ms, b"", ())])
+                waits.clear()
+            return made
+
+        # Not ``in_thread``: all its threads may be waiting for this mark.
+        await self.exchange.announce(await trio.to_thread.run_sync(store))
+
+    async def journal_marks(self) -> list[int]:
+        """Return the times of these marks, with those that the members have returned so far."""
+        async with self._removing:
+            await in_thread(self._replay.catch_up)
+            return [each.time_ms for each in await in_thread(self._replay.history, [Tombstone("behind", 0, b"", ())])]
 
     async def _store_and_announce(self, tombstone: Tombstone) -> None:
         self._update_quota()

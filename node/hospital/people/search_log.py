@@ -14,6 +14,7 @@ from node.hospital.member.custodian import Custodian
 from node.hospital.vault.errors import VaultUnreachableError
 from node.hospital.vault.inventory import RESTORED_SUFFIX
 from node.hospital.vault.line_files import APPENDING, rewrite_lines
+from storage.journal import append_durably
 
 _NOTE_SUBJECT = b"search"
 _NOTES_FILE = "searches-{}.sealed"
@@ -68,9 +69,7 @@ class PatientSearchLog:
             with APPENDING, open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "ab") as file:
                 is_new = not file.tell()
                 # The line break comes first, because a crash may have cut off the line before.
-                file.write(b"\n" + line)
-                file.flush()
-                os.fsync(file.fileno())
+                append_durably(path, file, b"\n" + line)
             if is_new:
                 sync_folder(self._folder)
         except OSError as error:

@@ -8,6 +8,7 @@ erasure nor a restriction. They cannot read it. Its ``subject`` says what it rec
 * ``protection``, ``release``: a protection by the EHR or the mark of a merge, and its end.
 * ``namesake``: the chart ``did`` is under another chart's exclusions.
 * ``move``: the chart ``did`` has got an MRN. If ``origin`` is that chart too, it is a registration.
+* ``behind``: the mark that the node's journal has fallen behind at that time. It is about no patient.
 """
 
 import hmac
@@ -29,7 +30,9 @@ from node.hospital.vault.data_keys import DataKeyStore
 _PADDED_BYTES = 256
 _PURPOSE = b"CARETRACE/tombstone/1"
 
-TombstoneKind = Literal["names", "log", "objection", "withdrawal", "protection", "release", "namesake", "move"]
+TombstoneKind = Literal[
+    "names", "log", "objection", "withdrawal", "protection", "release", "namesake", "move", "behind"
+]
 """``names``: name, birth date, address and e-mail address. ``log``: the patient's ids in the access log."""
 
 
@@ -68,6 +71,8 @@ class Tombstone(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
     @property
     def history_key(self) -> str:
         """What the tombstones share that decide one effect together. An erasure has none. Its hash is stored."""
+        if self.subject == "behind":
+            return "behind"
         if self.subject == "namesake":
             return f"match {self.did.hex()} {self.numbers[0]}"
         if self.subject == "move":

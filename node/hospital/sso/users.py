@@ -71,6 +71,7 @@ from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.signers import enrolment_refusal_code
 from node.ledger.execution.includable import TransactionRejection
 from node.metrics import Metrics
+from storage.journal import append_durably
 
 log = logging.getLogger("caretrace.logins")
 
@@ -696,8 +697,6 @@ class LoginJournal:
             file.seek(max(0, size_bytes - 1))
             # A full disk or a crash may have cut off the last line. The next one must not continue it.
             start = b"" if file.read() in (b"", b"\n") else b"\n"
-            file.write(start + encrypted + b"\n")
-            file.flush()
-            os.fsync(file.fileno())
+            append_durably(path, file, start + encrypted + b"\n")
         if not size_bytes:
             sync_folder(self._folder)

@@ -75,7 +75,9 @@ CREATE TABLE IF NOT EXISTS units (gtin TEXT, serial TEXT, series BLOB, number IN
     PRIMARY KEY (gtin, serial, series, number)) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS products (gtin TEXT PRIMARY KEY, height INTEGER) WITHOUT ROWID;
 """
-_SCHEMA = FileSchema(_TABLES, migrations=[lambda file: file.execute("CREATE INDEX by_product ON lists (gtin)")])
+_SCHEMA = FileSchema(
+    _TABLES, migrations=[lambda file: file.execute("CREATE INDEX by_product ON lists (gtin)")], is_journaled=False
+)
 
 
 class LedgerUnitId(NamedTuple):

@@ -265,7 +265,7 @@ class S3Bucket:
         return is_due and not is_under_way and (self._notes / name).exists()
 
     def lengths(self) -> dict[str, int]:
-        """Return the length of every object. This method and the next three are for backups, with one object a file."""
+        """Return the length of every object. This method and the next four are for backups, with one object a file."""
         with _store_errors():
             return {each["path"]: each["size"] for part in obstore.list(self._store, chunk_size=1000) for each in part}
 
@@ -275,6 +275,15 @@ class S3Bucket:
             # S3 takes at most 10,000 parts.
             part_bytes = max(OBJECT_BYTES, file.stat().st_size // 9000)
             obstore.put(self._store, name, content, chunk_size=part_bytes, max_concurrency=1)
+
+    def create(self, name: str, data: bytes) -> bool:
+        """Create a small object with one request. Return False if it exists with another content."""
+        with _store_errors():
+            try:
+                obstore.put(self._store, name, data, mode="create", use_multipart=False)
+            except AlreadyExistsError:
+                return bytes(obstore.get(self._store, name).bytes()) == data
+        return True
 
     def download(self, name: str, length: int) -> Iterator[bytes]:
         """Yield the content of an object of this length."""

@@ -2,11 +2,13 @@
 
 import os
 from collections.abc import Callable, Iterator
-from functools import cache
+from functools import cache, partial
+from io import BytesIO
 from pathlib import Path
 from threading import Lock
 
 from caretrace.keys.private_file import write_private
+from storage import journal
 
 APPENDING = Lock()
 """Each thread that appends to such a file holds this lock, so that a rewrite loses no line."""
@@ -31,4 +33,6 @@ def rewrite_lines(path: Path, change: Callable[[bytes], bytes]) -> None:
         return
     with APPENDING:
         new = [*map(changed, filter(None, path.read_bytes().splitlines()))]
-        write_private(path, b"".join(line + b"\n" for line in new), replace=True)
+        data = b"".join(line + b"\n" for line in new)
+        with journal.recording_file(path, partial(BytesIO, data)):
+            write_private(path, data, replace=True)

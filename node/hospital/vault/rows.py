@@ -44,6 +44,7 @@ SCHEMA = FileSchema(
     pragmas=("wal_autocheckpoint = 8192", "cache_size = -16384", "secure_delete = FAST"),
     # With 4 KiB, a page has room for only one record of a usual size.
     page_bytes=8192,
+    is_journaled=False,  # The store records its rows by their names.
     # Versions 0 to 6 have the same tables. The number stops the releases that would misread the rows.
     migrations=[lambda _: None] * 6,
 )
@@ -157,7 +158,7 @@ class RowKeyFile:
 
     def __init__(self, path: Path, *, writable: bool) -> None:
         """Open an existing file."""
-        self._path = path
+        self.path = path
         self.descriptor = os.open(path, os.O_RDWR if writable else os.O_RDONLY)
         self.index_key = self.key(0)
         # Keys that an earlier run has left over are skipped, so that no slot is used twice.
@@ -204,7 +205,7 @@ class RowKeyFile:
             keys = random(KEYS_AT_ONCE * KEY_BYTES)
             if os.pwrite(self.descriptor, keys, first * KEY_BYTES) < len(keys):
                 os.ftruncate(self.descriptor, first * KEY_BYTES)
-                raise VaultFullError(f"the disk of {self._path} is full")
+                raise VaultFullError(f"the disk of {self.path} is full")
             self.sync()
             self._next = first
             self._end = first + KEYS_AT_ONCE

@@ -29,9 +29,10 @@ import os
 import re
 import sqlite3
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import chain, islice
 from threading import Lock, RLock, local
 from typing import TypeVar, cast
@@ -69,6 +70,7 @@ from node.hospital.vault.store_files import (
     write_store_metadata,
 )
 from node.hospital.vault.store_repair import check_index_entries_beside_tag, find_row, find_slot, rebuild_database
+from storage import journal
 from storage.sqlite import checkpoint_wal, find_corruption
 
 T = TypeVar("T")
@@ -657,7 +659,8 @@ class CustodyStore:
 
     @contextmanager
     def _for_writing(self) -> Iterator[tuple[sqlite3.Connection, RowKeyFile]]:
-        with self._writing:
+        # Other writers go on while this one waits for its second copy, and then share one file of the journal.
+        with journal.waiting_at_end(), self._writing:
             self.place.require_mounted()
             files = self._open(to_write=True)
             assert files is not None and files.writer is not None  # noqa: PT018
@@ -726,10 +729,13 @@ def _commit(
         if content is not None:
             slot = keys.take_slot()
             rows.append((slot, tag, encrypt_row(keys.key(slot), name, content)))
-    with _transaction(database, sync=sync):
+    with ExitStack() as around_commit, _transaction(database, sync=sync):
         old = [row for tag in tags for row in find_slot(database, tag)]
         if changes and not rows and not old:
             return
+        if changes:
+            change = partial(journal.StoreRows, rows=dict(changes))
+            around_commit.enter_context(journal.recording(keys.path, change, sync=sync))
         if old := [*old, *zip(dead)]:
             database.executemany("INSERT OR IGNORE INTO dead VALUES (?)", old)
             database.executemany("DELETE FROM items WHERE slot = ?", old)

@@ -13,6 +13,7 @@ import sqlite3
 import zlib
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -21,6 +22,7 @@ import msgspec
 from nacl.utils import random
 
 from node.hospital.vault.errors import VaultFullError, VaultUnreachableError
+from storage import journal
 from storage.sqlite import FileSchema
 
 FILE = "tombstones.db"
@@ -30,6 +32,7 @@ DIGEST_BYTES = 16
 _SCHEMA = FileSchema(
     "CREATE TABLE IF NOT EXISTS tombstones (member TEXT, id BLOB, content BLOB NOT NULL, PRIMARY KEY (member, id));",
     journal="DELETE",
+    is_journaled=False,  # Backups have only the tombstones of this file, so ``add`` records these.
 )
 _DERIVED_TABLES = {
     "totals": "(member TEXT PRIMARY KEY, content BLOB NOT NULL)",
@@ -119,7 +122,8 @@ class TombstoneFile:
             VaultFullError: nothing changed.
         """
         if rows := [(member, tombstone_id(each), each) for each in tombstones]:
-            with self._errors(), _SCHEMA.transaction(self._path) as file:
+            change = partial(journal.Tombstones, member=member, contents=[each for _, _, each in rows])
+            with self._errors(), journal.recording(self._path, change), _SCHEMA.transaction(self._path) as file:
                 file.executemany("INSERT OR IGNORE INTO tombstones VALUES (?, ?, ?)", rows)
 
     def of(self, member: str, after: bytes = b"", limit: int = -1) -> list[bytes]:

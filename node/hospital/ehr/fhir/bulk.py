@@ -208,6 +208,7 @@ _SCHEMA = FileSchema(
     CREATE INDEX IF NOT EXISTS by_patient ON lines (patient, rank, file, start);
     """,
     pragmas=("synchronous = OFF",),
+    is_journaled=False,
 )
 
 

@@ -33,6 +33,7 @@ _SCHEMA = FileSchema(
     """,
     journal="DELETE",
     pragmas=("synchronous = OFF",),
+    is_journaled=False,
 )
 
 log = logging.getLogger("caretrace.source")

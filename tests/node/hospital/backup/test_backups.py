@@ -39,7 +39,11 @@ def files_of(home: Home) -> dict[str, bytes]:
     paths = [
         path for path in home.path.rglob("*") if path.is_file() and path.parent.name not in ("trade", "data", "store")
     ]
-    files = {path.name: path.read_bytes() for path in paths if path.name not in ("caretrace.keys", "datakeys.used")}
+    files = {
+        path.name: path.read_bytes()
+        for path in paths
+        if path.name not in ("caretrace.keys", "datakeys.used", "restore_point.json")
+    }
     with closing(store_in(home.path)) as store:
         return files | dict(store.rows(strict=True))
 

@@ -1,0 +1,435 @@
+"""A restore is the newest backup plus the journal. Real stores, files and backups, without a network."""
+
+import os
+import shutil
+import sqlite3
+import tracemalloc
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from threading import Event, Thread
+from time import time_ns
+
+import pytest
+
+from node.hospital.backup.backups import RestoredHome
+from node.hospital.backup.journal import sender, spans, spool, writer
+from node.hospital.backup.journal.entries import Chain, Entry, decode_file, encode_file, load_chain
+from node.hospital.backup.journal.writer import Journal
+from node.hospital.backup.sets import BackupError
+from node.hospital.vault import store as custody
+from node.hospital.vault.folder import PrivateFolder
+from node.hospital.vault.line_files import rewrite_lines
+from node.hospital.vault.tombstones import TombstoneFile
+from node.runtime.journal import running_journal
+from node.settings.home import Home, load_config
+from storage import journal as hooks
+from storage import recorded_sqlite
+from storage.sqlite import FileSchema, compact
+from tests.support.backup_home import CONTENT, Hospital
+from tests.support.home_contents import differences
+from tests.support.patience import until
+from tests.support.store_damage import store_in
+
+TABLES = "CREATE TABLE IF NOT EXISTS keyed (k TEXT PRIMARY KEY, v UNIQUE); CREATE TABLE IF NOT EXISTS keyless (v)"
+SCHEMA = FileSchema(TABLES)
+MIGRATED = FileSchema(TABLES, [lambda file: file.execute("ALTER TABLE keyed ADD COLUMN more")])
+
+
+class North(Hospital):
+    def __init__(self, folder: Path) -> None:
+        super().__init__(folder)
+        self.book.close()
+        self.events = self.home.path / "trade" / "events.db"
+        self.settings = self.home.config_file.read_text()
+        self.configure(self.backups.folder)
+        self.day = 0.0
+
+    def configure(self, folder: Path | str) -> None:
+        lines = f'backup_folder = "{folder}"\nbackup_to = ["{self.identity.to_public()}"]\n'
+        self.home.config_file.write_text(lines + self.settings)
+
+    @contextmanager
+    def running(self, home: Home | None = None) -> Iterator[Journal]:
+        home = home or self.home
+        with running_journal(home, load_config(home, {})) as journal:
+            if journal.chain_without_backup and home == self.home:
+                self.back_up_for(journal)
+            yield journal
+
+    def back_up_for(self, journal: Journal) -> None:
+        chain = journal.chain_without_backup
+        self.back_up_later()
+        journal.on_backup(chain)
+        until(lambda: journal.is_sending)
+        self.store.change({"first-01": b"x"})
+
+    def back_up_later(self, minutes: int = 1) -> str:
+        self.day += minutes / 1440
+        return self.back_up(self.day).name
+
+    def restored(self, name: str = "") -> tuple[RestoredHome, Home]:
+        home = Home(self.home.path.with_name(f"new-{os.urandom(4).hex()}"))
+        return self.restore(name or self.backups.newest(), home), home
+
+    def assert_restores_whole(self) -> Home:
+        restored, home = self.restored()
+        assert (restored.point.gap, differences(self.home, home)) == ("", {})
+        return home
+
+    def files(self) -> list[Path]:
+        return sorted(self.backups.folder.glob("journal/*/[0-9]*"))
+
+    def all_entries(self) -> list[Entry]:
+        chain = load_chain(self.home)
+        return [
+            chain.decrypt(number, each, [self.identity])
+            for path in self.files()
+            for number, each in enumerate(decode_file(path.read_bytes()), int(path.name))
+        ]
+
+
+@pytest.fixture
+def north(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[North]:
+    monkeypatch.setattr(writer, "HEARTBEAT_S", 0.1)
+    monkeypatch.setattr(sender, "RETRY_S", 0.02)
+    monkeypatch.setattr(sender, "MARK_S", 0.0)
+    monkeypatch.setattr(sender, "WAIT_S", 60.0)
+    hospital = North(tmp_path)
+    yield hospital
+    hospital.store.close()
+
+
+def rows_in(home: Home) -> set[str]:
+    with closing(store_in(home.path)) as store:
+        return {name for name, _ in store.rows()}
+
+
+def test_each_kind_of_write_after_the_backup_is_restored(north: North) -> None:
+    with north.running():
+        north.add(b"3" * 32, CONTENT)
+        north.store.change({"name-01": b"a", "name-02": b"b"})
+        north.store.change({"name-01": None, "name-02": b"c"})
+        with SCHEMA.transaction(north.events) as file:
+            file.executemany("INSERT INTO keyed VALUES (?, ?)", [("a", "nul\0"), ("b", 1.5), ("c", b"\xff")])
+            file.executemany("INSERT INTO keyless VALUES (?)", [(1,), (1,), (2,)])
+        with SCHEMA.transaction(north.events) as file:
+            file.executescript("UPDATE keyed SET k = 'z' WHERE k = 'a'; DELETE FROM keyless WHERE rowid = 1")
+            file.execute("REPLACE INTO keyed VALUES ('e', 1.5)")
+        logins = PrivateFolder(north.home.logins_folder)
+        logins.write("gone", b"x")
+        logins.remove("gone")
+        logins.add_lines("lines", [b"one", b"two"])
+        rewrite_lines(logins.path / "lines", bytes.upper)
+        logins.add_lines("lines", [b"three"])
+        TombstoneFile(north.home.path).add("south", [b"tombstone"])
+        north.home.addresses_file.write_text("written by a command")
+        north.home.config_file.write_text("log_level = 'debug'\n" + north.home.config_file.read_text())
+
+    north.assert_restores_whole()
+
+
+def test_a_write_is_at_the_destination_when_it_returns_and_the_restore_names_its_time(north: North) -> None:
+    with north.running():
+        before_ms = time_ns() // 1_000_000
+        north.store.change({"name-01": b"a"})
+        restored, home = north.restored()
+
+    assert "name-01" in rows_in(home)
+    assert before_ms <= restored.point.until_ms <= time_ns() // 1_000_000
+
+
+def test_no_file_of_the_journal_shows_a_name_or_a_content(north: North) -> None:
+    with north.running():
+        north.store.change({"visible-01": b"visible"})
+
+    assert not [path for path in [*north.files(), spool.spool_file(north.home)] if b"visible" in path.read_bytes()]
+
+
+def test_a_failed_commit_and_a_rollback_are_not_restored(north: North, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_: object) -> None:
+        raise sqlite3.OperationalError("disk I/O error")
+
+    with north.running():
+        with suppress(ZeroDivisionError), SCHEMA.transaction(north.events) as file:
+            file.execute("INSERT INTO keyless VALUES (?)", (1,))
+            raise ZeroDivisionError
+        with monkeypatch.context() as patch:
+            patch.setattr(custody, "write_store_metadata", fail)
+            with pytest.raises(Exception, match="I/O"):
+                north.store.change({"refused-01": b"x"})
+
+    assert "refused-01" not in rows_in(north.assert_restores_whole())
+
+
+def test_a_backup_that_already_has_later_writes_and_a_later_schema_restores_the_same(
+    north: North, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with north.running():
+        SCHEMA.open(north.events).close()
+        # An open change holds back the first entry of the span.
+        with hooks.recording(north.home.path / "nothing", hooks.Removed):
+            north.store.change({"name-01": b"old", "name-02": b"old"})
+            north.store.change({"name-01": b"new", "name-02": None})
+            with SCHEMA.transaction(north.events) as file:
+                file.executemany("INSERT INTO keyed VALUES (?, ?)", [("a", 1), ("b", 2)])
+                file.executemany("INSERT INTO keyless VALUES (?)", [(1,), (2,), (3,)])
+            with closing(MIGRATED.open(north.events)) as file:
+                file.execute("DELETE FROM keyless WHERE v = 1").connection.commit()
+                compact(file)
+                file.execute("DELETE FROM keyless WHERE v = 2").connection.commit()
+            north.back_up_later()
+
+    north.assert_restores_whole()
+
+
+def test_a_large_migration_begins_a_new_chain_and_leaves_a_mark(north: North, monkeypatch: pytest.MonkeyPatch) -> None:
+    with north.running() as journal:
+        SCHEMA.open(north.events).close()
+        monkeypatch.setattr(recorded_sqlite, "WHOLE_BYTES_MAX", 0)
+        MIGRATED.open(north.events).close()
+
+        assert journal.problem == "events.db was rewritten, and no backup was made since"
+        assert journal.due_mark().time_ms > north.restored()[0].point.until_ms
+        north.back_up_for(journal)
+
+    north.assert_restores_whole()
+
+
+def test_rows_of_an_attached_file_are_restored(north: North, tmp_path: Path) -> None:
+    with SCHEMA.transaction(tmp_path / "other.db") as other:
+        other.execute("INSERT INTO keyless VALUES (1)")
+    with north.running(), closing(SCHEMA.open(north.events)) as file:
+        with SCHEMA.attached(file, tmp_path / "other.db"):
+            file.execute("INSERT INTO main.keyless SELECT * FROM old.keyless")
+        with file:
+            file.execute("INSERT INTO keyless VALUES (2)")
+
+    north.assert_restores_whole()
+
+
+def test_writes_go_on_while_the_share_is_away_and_arrive_after_a_restart(north: North, tmp_path: Path) -> None:
+    with north.running() as journal:
+        north.backups.folder.rename(tmp_path / "away")
+        north.backups.folder.mkdir()
+        north.store.change({"name-01": b"a"})
+
+        assert "takes no writes" in journal.problem
+        assert journal.due_mark()
+    assert [*north.backups.folder.iterdir()] == []
+    (tmp_path / "away").rename(north.backups.folder)
+    with north.running() as journal:
+        until(lambda: journal.is_sending)
+
+    north.assert_restores_whole()
+
+
+@contextmanager
+def hanging(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    is_back, send = Event(), sender.send_entries
+    monkeypatch.setattr(sender, "send_entries", lambda *arguments: is_back.wait() and send(*arguments))
+    try:
+        yield
+    finally:
+        is_back.set()
+
+
+def test_a_share_that_hangs_stops_no_write_and_catches_up(north: North, monkeypatch: pytest.MonkeyPatch) -> None:
+    with north.running() as journal:
+        monkeypatch.setattr(sender, "WAIT_S", 0.05)
+        with hanging(monkeypatch):
+            north.store.change({"name-01": b"a"})
+            monkeypatch.setattr(sender, "WAIT_S", 3600)
+            north.store.change({"name-02": b"a"})
+
+            assert "has not answered" in journal.problem
+        until(lambda: journal.is_sending)
+
+    north.assert_restores_whole()
+
+
+def test_a_writer_waits_without_the_lock_of_the_store(north: North, monkeypatch: pytest.MonkeyPatch) -> None:
+    writers = [Thread(target=north.store.change, args=({f"name-0{number}": b"a"},)) for number in range(3)]
+    with north.running():
+        with hanging(monkeypatch):
+            for each in writers:
+                each.start()
+            until(lambda: all(north.store.get(f"name-0{number}") for number in range(3)))
+
+            assert all(each.is_alive() for each in writers)
+        for each in writers:
+            each.join()
+
+
+def test_a_journal_that_was_still_catching_up_is_a_gap(north: North, tmp_path: Path) -> None:
+    with north.running() as journal:
+        north.backups.folder.rename(tmp_path / "away")
+        for number in range(4):
+            north.store.change({f"name-0{number}": os.urandom(hooks.CHUNK_BYTES)})
+        (tmp_path / "away").rename(north.backups.folder)
+        until(lambda: journal.is_sending)
+    last_large = max(path for path in north.files() if path.stat().st_size > hooks.CHUNK_BYTES)
+    for path in north.files():
+        if path >= last_large:
+            path.unlink()
+
+    assert "could not reach its backups" in north.restored()[0].point.gap
+
+
+def test_a_full_spool_begins_a_new_chain(north: North, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setattr(spool, "BYTES_MAX", 1 << 20)
+    with north.running() as journal:
+        north.backups.folder.rename(tmp_path / "away")
+        for number in range(4):
+            north.store.change({f"name-0{number}": os.urandom(400_000)})
+        until(lambda: journal.chain_without_backup)
+
+        assert "disk is full" in journal.problem
+        (tmp_path / "away").rename(north.backups.folder)
+        north.back_up_for(journal)
+
+    north.assert_restores_whole()
+
+
+def test_a_backup_that_is_newer_than_the_journal_gets_no_older_entries(
+    north: North, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(spans, "_POLLS", 1)
+    with north.running():
+        north.store.change({"objection-01": b"none"})
+        with hanging(monkeypatch):
+            monkeypatch.setattr(sender, "WAIT_S", 0.05)
+            north.store.change({"objection-01": b"objects"})
+            north.back_up_later()
+            restored, home = north.restored()
+
+    assert restored.point.gap == "the journal ends before this backup"
+    with closing(store_in(home.path)) as store:
+        assert store.get("objection-01") == b"objects"
+
+
+def forge(north: North, path: Path) -> None:
+    entry = Entry(0, False, hooks.StoreRows("datakeys/keys", {"forged-01": b"x"}))
+    path.write_bytes(encode_file([Chain(bytes(32)).encrypt(int(path.name), entry, [north.identity.to_public()])]))
+
+
+@pytest.mark.parametrize(
+    ("damage", "said"),
+    [
+        (lambda _, path: path.unlink(), "is missing"),
+        (lambda _, path: path.write_bytes(path.read_bytes()[:-1]), "is damaged"),
+        (lambda _, path: path.write_bytes(path.read_bytes().replace(b"journal/1", b"journal/2")), "newer release"),
+        (lambda north, path: path.write_bytes(north.files()[0].read_bytes()), "was not written by this node"),
+        (forge, "was not written by this node"),
+    ],
+)
+def test_a_restore_stops_at_a_bad_file_and_names_it(north: North, damage: object, said: str) -> None:
+    with north.running():
+        north.store.change({"before-01": b"a"})
+        count = len(north.files())
+        north.store.change({"after-01": b"a"})
+    damage(north, bad := north.files()[count])
+
+    restored, home = north.restored()
+
+    assert bad.name in restored.point.gap
+    assert said in restored.point.gap
+    assert rows_in(home) & {"before-01", "after-01", "forged-01"} == {"before-01"}
+
+
+def test_an_entry_cannot_write_outside_the_home(north: North, tmp_path: Path) -> None:
+    with north.running() as journal, journal.record(hooks.Appended("home/../outside", 0, b"x"), sync=True):
+        pass
+
+    assert "no file of a home" in north.restored()[0].point.gap
+    assert not (tmp_path / "outside").exists()
+
+
+def test_a_changed_span_is_not_believed(north: North) -> None:
+    with north.running():
+        north.store.change({"name-01": b"a"})
+    (span,) = north.backups.folder.glob("sets/*.journal")
+    span.write_text(span.read_text().replace('"first":', '"first":1'))
+
+    assert "does not belong to this backup" in north.restored()[0].point.gap
+
+
+def test_an_older_backup_is_restored_as_it_was(north: North) -> None:
+    with north.running():
+        older = north.backups.newest()
+        north.store.change({"name-01": b"a"})
+        north.back_up_later()
+
+    restored, home = north.restored(older)
+
+    assert restored.point.gap == "this is not the newest backup"
+    assert "name-01" not in rows_in(home)
+
+
+def test_a_restored_home_continues_the_journal_and_the_original_becomes_an_old_copy(north: North) -> None:
+    with north.running():
+        north.store.change({"name-01": b"a"})
+    _, second = north.restored()
+    with north.running(second), closing(store_in(second.path)) as store:
+        store.change({"name-02": b"a"})
+    with north.running() as journal:
+        north.store.change({"name-03": b"a"})
+
+        assert "old copy" in journal.problem
+    with pytest.raises(BackupError, match="old copy"):
+        north.back_up_later()
+    restored, third = north.restored()
+    assert (restored.point.gap, differences(second, third)) == ("", {})
+
+
+def test_an_old_copy_makes_no_backup_even_if_it_has_never_run(north: North, tmp_path: Path) -> None:
+    with north.running():
+        pass
+    shutil.copytree(north.home.path, tmp_path / "copy")
+    with north.running():
+        pass
+    north.home = Home(tmp_path / "copy")
+
+    with pytest.raises(BackupError, match="old copy"):
+        north.back_up_later()
+
+
+@pytest.mark.parametrize("folder", ["", "elsewhere"])
+def test_a_node_that_leaves_its_destination_leaves_a_mark(north: North, folder: str) -> None:
+    with north.running() as journal:
+        assert not journal.due_mark()
+    north.configure(folder)
+
+    with running_journal(north.home, load_config(north.home, {})) as journal:
+        assert journal.due_mark().time_ms > north.restored()[0].point.until_ms
+
+
+def test_an_erased_row_stays_erased_and_leaves_the_journal_an_hour_after_the_next_backup(north: North) -> None:
+    def is_in_journal() -> bool:
+        return any(b"secret" in getattr(each.change, "rows", {}).values() for each in north.all_entries())
+
+    with north.running():
+        north.store.change({"key-01": b"secret"})
+        north.store.erase("key-01")
+        assert "key-01" not in rows_in(north.restored()[1])
+        north.store.change({"later-01": b"a"})
+        north.back_up_later(50)
+        assert is_in_journal()
+        north.back_up_later(11)
+
+        assert not is_in_journal()
+    north.assert_restores_whole()
+
+
+def test_the_memory_of_a_replay_does_not_grow_with_the_journal(north: North) -> None:
+    with north.running():
+        for number in range(200):
+            north.store.change({f"name-{number:04x}": os.urandom(200_000)})
+
+    tracemalloc.start()
+    _, home = north.restored()
+    _, peak_bytes = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+
+    assert len(rows_in(home)) > 200
+    assert peak_bytes < 10_000_000
