@@ -67,7 +67,7 @@ def test_after_setup_in_the_nodes_container_the_gateway_serves_https(tmp_path_fa
 
     unlock = "--passphrase-file /run/secrets/passphrase"
     run(f"init --name north --host 127.0.0.1 --port {free_port()} --retain-years 10 {unlock}")
-    run("found draft /data/card.json --engine raft --allow-fewer-than-four --protocol 6")
+    run("found draft /data/card.json --engine raft --allow-fewer-than-four")
     run(f"found sign genesis.draft.json --key north-organisation.key --yes {unlock}")
     (folder / "genesis.json").rename(folder / "home/genesis.json")
 

@@ -1,4 +1,7 @@
-"""A network of 0.8.0 to 0.12.1 upgrades node by node, while two hospitals treat one patient and send HL7 v2."""
+"""A network of 0.13.2 upgrades node by node, while two hospitals treat one patient and send HL7 v2.
+
+Networks of earlier releases upgrade all their nodes at one time.
+"""
 
 import os
 import shutil
@@ -12,10 +15,11 @@ from pathlib import Path
 
 import pytest
 
+from caretrace.protocol.versions import RELEASED
 from testnet.chart_page import ChartPageClient
 from testnet.cluster import await_gateways, gateway_pid, start_gateways
 from testnet.demo_runner import DemoRunner
-from testnet.demo_transfer import send_by_mllp, vote_for_treatment_based_access
+from testnet.demo_transfer import vote_for_treatment_based_access
 from tests.support.feeding_hospital import ALLERGIES, MRNS, Hospital
 from tests.support.jumping_clock import build_clock, give_clock, needs_compiler
 from tests.support.past_release import (
@@ -25,6 +29,7 @@ from tests.support.past_release import (
     RELEASE_0_10,
     RELEASE_0_11,
     RELEASE_0_12,
+    RELEASE_0_13,
     past_release,
 )
 from tests.support.running_network import RunningNetwork, installed_program, running_network, until
@@ -41,9 +46,8 @@ PHYSICIANS = {"north": "nora", "south": "sven"}
 @contextmanager
 def network_with_feeds(release: str, folder: Path) -> Iterator[tuple[RunningNetwork, list[Hospital]]]:
     """Start a network of an earlier release, in which north and south have admitted one patient."""
-    # 0.12.1 founds its network as usual, with a vote for version 7.
-    protocol = () if release == RELEASE_0_12 else ("--protocol", "6")
-    options = ("--no-people", "--gateway", *protocol)
+    # 0.13.2 stays one version behind, so that a vote follows the upgrade.
+    options = ("--no-people", "--gateway", "--protocol", "7" if release == RELEASE_0_13 else "6")
     clock = build_clock(folder.parent)
     with running_network(folder, *options, program=past_release(release).program, environment=clock) as old:
         for name in old.names:
@@ -105,42 +109,6 @@ def send_and_read(north: Hospital, south: Hospital) -> None:
     read_in_both_directions(north, south)
 
 
-def roll_back_and_upgrade_again(old: RunningNetwork, new: RunningNetwork, north: Hospital, south: Hospital) -> None:
-    """The old release serves and corrects what the new one has stored."""
-    north.send_adt("A08")
-    north.add_result()
-    await_charts(new)
-    old.restart(north.name)
-    send_and_read(north, south)
-    new.restart(north.name)
-
-
-def assert_rollback_is_refused(old: RunningNetwork, new: RunningNetwork, north: Hospital) -> None:
-    """The old release says why it cannot work, and loses no message."""
-    home = str(old.place(north.name).home)
-    new.ask("stop", "--home", home)
-    running = old.begin("start", "--home", home)
-    try:
-        until(lambda: "Install the newer release" in old.run("status", "--node", north.name).stdout)
-        assert not old.status(north.name)["ready"]
-        assert b"MSA|AR" in send_by_mllp(north.port, north.message("ADT^A08"))
-    finally:
-        running.terminate()
-        running.communicate()
-    new.start(north.name)
-
-
-def assert_old_node_refuses_version_8(old: RunningNetwork, new: RunningNetwork, north: Hospital) -> None:
-    """The old release names the version that it lacks, and the new one then starts as before."""
-    assert new.status(north.name)["protocol"]["version"] == 8
-    home = str(old.place(north.name).home)
-    new.ask("stop", "--home", home)
-    refused = old.run("start", "--home", home)
-    assert refused.returncode != 0
-    assert "program.too_old" in refused.stderr, refused.stderr
-    new.start(north.name)
-
-
 def export_with_both_programs(old: RunningNetwork, new: RunningNetwork, chart: str, folder: Path) -> None:
     """The old command reads all that is listed, and fails if one read is refused."""
     new.enrol()
@@ -195,29 +163,25 @@ def assert_exclusion_holds(patient: str, born: str, home: Hospital, other: Hospi
 
 
 def back_up(network: RunningNetwork, hospital: Hospital) -> None:
+    await_charts(network)
     recipient = network.ask("backup", "key", "backup.key", "--no-passphrase")["recipient"]
     network.ask("backup", "create", "backups", "--to", recipient, "--home", str(network.place(hospital.name).home))
-    hospital.sent.clear()
 
 
 def lose_the_disk_and_restore(network: RunningNetwork, hospital: Hospital) -> None:
-    """Follow the manual: restore the backup, and send the messages since then again."""
+    """The new release restores the backup that the old one has just made."""
     home = network.place(hospital.name).home
     network.kill(hospital.name)
     shutil.rmtree(home)
     organisation_key = network.folder / "cold" / f"{hospital.name}-organisation.key"
     keys = ("--key", "backup.key", "--organisation-key", str(organisation_key))
-    # The exit code says that the records since the backup are missing.
-    network.ask("restore", "backups", *keys, "--home", str(home), exit_code=6)
+    network.ask("restore", "backups", *keys, "--home", str(home))
     give_clock(network, hospital.name)
     network.start(hospital.name)
-    for message in hospital.sent:
-        hospital.deliver(message)
 
 
-def move_to_next_version_under_the_feeds(network: RunningNetwork, hospitals: list[Hospital]) -> None:
-    version = network.status("north")["protocol"]["version"] + 1
-    accept_upgrade(network, version, "north", "south", "east")
+def move_to_newest_version_under_the_feeds(network: RunningNetwork, hospitals: list[Hospital]) -> None:
+    accept_upgrade(network, RELEASED, "north", "south", "east")
     for hospital in hospitals:
         hospital.add_result()
     skip_the_notice(network)
@@ -225,7 +189,7 @@ def move_to_next_version_under_the_feeds(network: RunningNetwork, hospitals: lis
     def has_moved() -> bool:
         for hospital in hospitals:
             hospital.add_result()
-        return network.status("north")["protocol"]["version"] == version
+        return network.status("north")["protocol"]["version"] == RELEASED
 
     until(has_moved, 400, every_s=2)
 
@@ -237,17 +201,9 @@ def assert_nothing_is_left_to_repair(hospitals: list[Hospital]) -> None:
         assert "Traceback" not in hospital.network.log(hospital.name)
 
 
-@pytest.mark.parametrize(
-    "release",
-    [
-        RELEASE_0_12,
-        pytest.param(RELEASE_0_11, marks=pytest.mark.older_release),
-        pytest.param(RELEASE_0_10, marks=pytest.mark.older_release),
-    ],
-)
-def test_charts_choices_and_backups_outlast_an_upgrade_and_a_rollback(release, tmp_path_factory):
+def test_charts_choices_and_backups_outlast_an_upgrade_from_0_13_2_node_by_node(tmp_path_factory):
     folder = tmp_path_factory.mktemp("u") / "net"
-    with ExitStack() as processes, network_with_feeds(release, folder) as (old, hospitals):
+    with ExitStack() as processes, network_with_feeds(RELEASE_0_13, folder) as (old, hospitals):
         new = replace(old, program=installed_program())
         north, south = hospitals
         record_at_north, consent = share_a_record(old, "ada", "north", reader="south")
@@ -255,7 +211,7 @@ def test_charts_choices_and_backups_outlast_an_upgrade_and_a_rollback(release, t
 
         upgrade_under_the_feeds(new, "north", hospitals)
         read_in_both_directions(north, south)
-        roll_back_and_upgrade_again(old, new, north, south)
+        send_and_read(north, south)
         upgrade_gateway(new, "north", processes)
         send_and_read(north, south)
 
@@ -266,46 +222,34 @@ def test_charts_choices_and_backups_outlast_an_upgrade_and_a_rollback(release, t
         assert_exclusion_holds("mona", "19920716", south, north)
 
         back_up(old, south)
-        upgrade_under_the_feeds(new, "south", hospitals)
+        lose_the_disk_and_restore(new, south)
         upgrade_gateway(new, "south", processes)
         read_in_both_directions(north, south)
-        lose_the_disk_and_restore(new, south)
-        read_in_both_directions(north, south)
+        send_and_read(north, south)
         assert old.ask("ledger", "verify", "--node", "west")["ok"]
 
         Hospital(old, "north", "4712", "Olga", "19660228", north.port).send("ADT^A31", OPT_OUT)
-        if release == RELEASE_0_10:  # It would not know of that opt-out.
-            assert_rollback_is_refused(old, new, north)
         for name in ("east", "west"):
             upgrade_under_the_feeds(new, name, hospitals)
         read_in_both_directions(north, south)
         export_with_both_programs(old, new, north.chart, folder.parent)
-        if release != RELEASE_0_10:
-            move_to_next_version_under_the_feeds(new, hospitals)
-            send_and_read(north, south)
-        if release == RELEASE_0_12:
-            assert_old_node_refuses_version_8(old, new, north)
-            read_in_both_directions(north, south)
+        move_to_newest_version_under_the_feeds(new, hospitals)
+        send_and_read(north, south)
         assert_nothing_is_left_to_repair(hospitals)
 
 
 @pytest.mark.older_release
-@pytest.mark.parametrize("release", [RELEASE_0_8, RELEASE_0_8_2, RELEASE_0_9])
-def test_both_hospitals_read_the_whole_chart_at_each_step_of_the_upgrade(release, tmp_path_factory):
+@pytest.mark.parametrize("release", [RELEASE_0_8, RELEASE_0_8_2, RELEASE_0_9, RELEASE_0_10, RELEASE_0_11, RELEASE_0_12])
+def test_both_hospitals_read_and_correct_the_charts_that_an_earlier_release_has_stored(release, tmp_path_factory):
     folder = tmp_path_factory.mktemp("u") / "net"
-    with ExitStack() as processes, network_with_feeds(release, folder) as (old, hospitals):
+    with network_with_feeds(release, folder) as (old, hospitals):
         new = replace(old, program=installed_program())
-        for name in MRNS:
-            new.restart(name)
-            read_in_both_directions(*hospitals)
-            if release != RELEASE_0_8 and name == "north":
-                roll_back_and_upgrade_again(old, new, *hospitals)
-            upgrade_gateway(new, name, processes)
-            send_and_read(*hospitals)
-        assert old.ask("ledger", "verify", "--node", "west")["ok"]
-        if release == RELEASE_0_9:  # It would misread a correction that quotes the earlier value.
-            assert_rollback_is_refused(old, new, hospitals[0])
-        new.restart("east", "west")
+
+        old.ask("testnet", "down")
+        new.ask("testnet", "up")
+
+        read_in_both_directions(*hospitals)
         send_and_read(*hospitals)
-        export_with_both_programs(old, new, hospitals[0].chart, folder.parent)
+        move_to_newest_version_under_the_feeds(new, hospitals)
+        send_and_read(*hospitals)
         assert_nothing_is_left_to_repair(hospitals)

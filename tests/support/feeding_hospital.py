@@ -113,7 +113,8 @@ class Hospital:
         with self.physician() as client:
             pages = [*client.pages(f"/{kind}?patient.identifier={self.chart}&_count={page_size}")]
         found = [each["resource"] for page in pages for each in page.get("entry", ())]
-        assert not [each for each in found if each["resourceType"] != kind]
+        gaps = [each for each in found if each["resourceType"] != kind]
+        assert not gaps, gaps
         return found
 
     def readable_values(self) -> list[int]:
