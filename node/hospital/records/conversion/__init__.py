@@ -9,4 +9,5 @@ Begin with ``converter``. It carries out the ``plan`` that ``planner`` makes for
 * ``pending_allergies`` finds the allergies that a guessed label hides until their conversion.
 * ``retractor`` applies what a message takes back although it must not be stored.
 * ``upgrade`` converts stored originals again, once, if this release derives other facts from them.
+  ``misread`` finds the messages of which an earlier release has lost text.
 """

@@ -8,12 +8,16 @@ import re
 from collections.abc import Iterator
 
 from node.formats.analysis.contents import starts_like_hl7v2
-from node.formats.hl7v2.charsets import Hl7File
+from node.formats.conversion.facts import ConversionGap
+from node.formats.hl7v2.charsets import HEXADECIMAL, Hl7File
+from node.formats.hl7v2.content import possible_types
+from node.formats.hl7v2.events import msh_components_of
 from node.formats.text_extraction import decode_stored
 from node.hospital.records.ingest.request import IngestComponents
 from node.hospital.records.store.derivation_table import ConversionRoleFlags
 from node.ledger.contracts.record_state import load_versions, require_record
 
+_NOT_READ_AGAIN = "an earlier release may have lost text of a message, and the chart took no corrections at the upgrade"
 _READ_RIGHTLY = re.compile(r"[FSRETHN]|\.(?i:br|ce|fi|nf|(?:sp|in|ti) ?[+-]?[0-9]*)|X(?:(?!00)[0-7][0-9A-Fa-f])+")
 
 
@@ -40,13 +44,31 @@ def find_misread_message(components: IngestComponents, version: bytes) -> Iterat
 
 def was_misread(message: Hl7File) -> bool:
     """Tell whether 0.13.2 has read other text in a message."""
-    if re.search(r"[\r\n](?:ADD|DSC)[^\w\s]", message.text):
-        return True
-    for segments, encoding in message.messages:
-        mark = re.escape(segments[0][6])
-        escapes = re.findall(f"{mark}([.A-Z][\\w +-]{{0,200}}){mark}", "\r".join(segments)[8:])
-        if not all(map(_READ_RIGHTLY.fullmatch, escapes)):
-            return True
-        if not encoding.startswith(("utf", "iso8859", "cp1252")) and message.text != decode_stored(message).lstrip():
-            return True
-    return False
+    return as_read_before(message) != message.text
+
+
+def as_read_before(message: Hl7File) -> str:
+    """Return messages that say today what 0.13.2 has read in these."""
+    is_known = all(each.encoding.startswith(("utf", "iso8859", "cp1252")) for each in message.decoded)
+    text = message.text if is_known else decode_stored(message).lstrip()
+    mark = next((segments[0][6] for segments, _ in message.messages), "\\")
+
+    def as_before(found: re.Match[str]) -> str:
+        if _READ_RIGHTLY.fullmatch(found[1]):
+            return found[0]
+        if re.fullmatch(HEXADECIMAL, found[1]):
+            return bytes.fromhex(found[1][1:]).decode("latin-1")
+        return f"{mark}.br{mark}"
+
+    text = re.sub(f"{re.escape(mark)}([.A-Z][\\w +-]{{0,200}}){re.escape(mark)}", as_before, text)
+    return re.sub(r"(?<=[\r\n])(?:ADD|DSC)(?=[^\w\s])", "ZZZ", text)
+
+
+def leave_gap_if_misread(components: IngestComponents, first: bytes) -> None:
+    """Tell readers of a misread message that cannot be converted again now. Its next conversion ends that. Blocks."""
+    message = read_stored_message(components, load_versions(components.ledger.state, first)[-1])
+    table = components.held.derivations
+    if message and was_misread(message) and (row := table.find_original(first)):
+        types = possible_types(message, msh_components_of(message, 9)[0])
+        row.gaps = sorted({*row.gaps, *(ConversionGap(each, _NOT_READ_AGAIN) for each in types)})
+        table.store_original(first, row)

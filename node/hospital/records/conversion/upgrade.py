@@ -12,14 +12,16 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.stored_records import StoredRecordWorker, declare_progress
 from node.hospital.member.threads import in_thread
 from node.hospital.records.conversion.converter import ConversionWorker
+from node.hospital.records.conversion.misread import find_misread_message, leave_gap_if_misread
 from node.hospital.records.conversion.planning.twins import find_stored_twins
+from node.hospital.records.ingest.planner import IngestError
 from node.hospital.records.ingest.request import IngestComponents
 from node.ledger.contracts.record_state import load_versions, require_record
 
 UpgradeRule = Callable[[IngestComponents, bytes], Iterable[bytes]]
 """It blocks. After an interruption, it may see a version twice."""
 
-RULES: tuple[UpgradeRule, ...] = (find_stored_twins,)
+RULES: tuple[UpgradeRule, ...] = (find_stored_twins, find_misread_message)
 
 
 class ReconversionWorker(StoredRecordWorker):
@@ -61,4 +63,9 @@ class ReconversionWorker(StoredRecordWorker):
         chart = require_record(self._context.state, record).patient
         if await in_thread(lambda: self._may_add(chart) and not self._has_opted_out(chart), reads_only=True):
             return await self._conversions.convert(record, again=True) and await self._conversions.label_twins(record)
+        try:
+            async with self._components.patient_locks.converting(chart):
+                await in_thread(leave_gap_if_misread, self._components, record)
+        except IngestError:  # The chart is busy.
+            return False
         return True

@@ -4,8 +4,10 @@ from unittest.mock import patch
 
 import pytest
 
+from node.formats.hl7v2 import parser
 from node.hospital.member import stored_records
 from node.hospital.records.conversion import upgrade
+from node.hospital.records.conversion.planning import reread
 from tests.support.clinical_files import hl7_message
 from tests.support.converting_town import converting_town
 
@@ -46,3 +48,62 @@ async def test_an_upgrade_converts_what_its_rules_name_once_also_across_restarts
     assert len(seen) == len({*seen}) == 6
     assert sorted(each.args[0] for each in convert.call_args_list if each.kwargs) == sorted(originals[:2])
     assert await town.search("AllergyIntolerance") == ["Drug A", "Drug B", "Drug C"]
+
+
+WHOLE = r"PENICILLIN\SULFA\CODEINE"
+CUT = "PENICILLIN\nCODEINE"
+
+
+async def store_as_0_13_2(town, *names):
+    """That release took each word between two backslashes for a line break."""
+    with patch.object(parser, "_FORMATTING", "[A-Z]{2,}"):
+        return await town.ingest(hl7_message("ADT^A60", *(f"IAM|1|DA|^{name}" for name in names)))
+
+
+async def test_dropped_text_comes_back_and_other_messages_are_left_alone(town):
+    await store_as_0_13_2(town, WHOLE)
+    await store_as_0_13_2(town, r"Latex \T\ kiwi")
+    assert await town.search("AllergyIntolerance") == ["Latex & kiwi", CUT]
+
+    with patch.object(town.north.conversions, "convert", wraps=town.north.conversions.convert) as convert:
+        await start_upgraded(town)
+
+    assert await town.search("AllergyIntolerance") == ["Latex & kiwi", WHOLE]
+    assert sum(bool(each.kwargs) for each in convert.call_args_list) == 1
+
+
+@pytest.mark.parametrize("restriction", ["excluded", "erased"])
+@pytest.mark.parametrize("others", [(), (r"NUTS\SOY\EGG",)], ids=["one fact changes", "two facts change"])
+async def test_the_right_text_opens_no_restricted_fact(town, restriction, others):
+    original = await store_as_0_13_2(town, WHOLE, "Latex", *others)
+    record = await town.record_of("AllergyIntolerance", CUT)
+    if restriction == "erased":
+        await town.erase(record)
+    else:
+        town.exclude(records=(record,))
+
+    await start_upgraded(town)
+    await town.north.conversions.convert(original, again=True)
+
+    assert await town.search("AllergyIntolerance") == ["Latex", *others]
+
+
+async def test_if_it_is_not_clear_which_fact_is_the_restricted_one_the_old_records_stay(town):
+    await store_as_0_13_2(town, WHOLE, r"NUTS\SOY\EGG")
+    town.exclude(records=(await town.record_of("AllergyIntolerance", CUT),))
+
+    with patch.object(reread, "as_read_before", return_value=""):
+        await start_upgraded(town)
+
+    assert await town.search("AllergyIntolerance") == ["NUTS\nEGG"]
+
+
+async def test_a_chart_that_takes_no_records_keeps_its_fact_beside_a_gap(town):
+    original = await store_as_0_13_2(town, WHOLE)
+
+    with patch.object(town.north, "_may_add_to", return_value=False):
+        await start_upgraded(town)
+    assert await town.search("AllergyIntolerance") == [CUT, "gap"]
+
+    await town.north.conversions.convert(original, again=True)
+    assert await town.search("AllergyIntolerance") == [WHOLE]
