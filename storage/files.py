@@ -22,7 +22,7 @@ import shutil
 from dataclasses import dataclass
 from pathlib import Path
 
-from caretrace.keys.private_file import sync_folder as sync_folder  # noqa: PLC0414
+from caretrace.keys.private_file import sync_folder
 
 LEDGER_FOLDER = "ledger"
 QUARANTINES_MAX = 4

@@ -50,7 +50,7 @@ _NAME = re.compile(
 )
 _OWED = "owed"
 _PARTS = "parts/"
-"""Before the name of a file, for the list of its chunks. Release 0.6.0 refuses it, and so cannot overlook the file."""
+"""Before the name of a file, for the list of its chunks."""
 _LIST_BYTES_MAX = 8 << 20
 
 PathOf = Callable[[str], Path]

@@ -320,7 +320,7 @@ class PatientErasureService(Worker[str]):
         await self._store_and_announce(match_tombstone(chart, other))
 
     async def record_registration(self, chart: bytes, mrn: str) -> None:
-        """Have the other members keep a new chart's MRN. It is written as a move, which release 0.7.0 can read."""
+        """Have the other members keep a new chart's MRN. It is written as a move."""
         await self._store_and_announce(Tombstone("move", self._context.wall_ms(), chart, (mrn,), "", encode_did(chart)))
 
     async def record_journal_mark(self, time_ms: int) -> None:

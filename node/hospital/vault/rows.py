@@ -104,7 +104,7 @@ def decrypt_row(key: bytes, encrypted: bytes) -> tuple[str, bytes]:
     try:
         plain = ChaCha20Poly1305(key).decrypt(encrypted[:_NONCE_BYTES], encrypted[_NONCE_BYTES:], None)
         name, _, content = plain.partition(b"\0")
-        # Attack: an invented backup has a row whose name is a path, which ``vault unpack`` would write.
+        # Attack: an invented backup has a row whose name is a path, under which the store would look for a file.
         if key != NO_KEY and NAME.match(text := name.decode()):
             return text, content
     except (InvalidTag, ValueError, TypeError):

@@ -3,7 +3,7 @@
 A home has those of all members in one file, and a folder of backups has a copy that all its sets share.
 All calls block on the disk.
 
-Three tables are derived, never copied, and ignored by older releases. ``checkpoints`` has the last applied row and the
+Three tables are derived, and never copied. ``checkpoints`` has the last applied row and the
 unfinished ids. ``history`` groups the member's own ids by a keyed hash of their MRN or pair of charts, so it shows
 which belong together, but not to whom. ``totals`` has each member's size and bucket digests up to a row.
 """
@@ -39,7 +39,7 @@ _DERIVED_TABLES = {
     "history": "(key BLOB, id BLOB, PRIMARY KEY (key, id)) WITHOUT ROWID",
     "checkpoints": "(token INTEGER NOT NULL, content BLOB NOT NULL)",
 }
-"""Each is created by its first write. A migration would make older releases refuse the file."""
+"""Each is created by its first write."""
 UNSAVED_ROWS_MAX = 256
 """Up to this many rows are read again, rather than saving that they were read."""
 PAGE_ROWS = 10_000
