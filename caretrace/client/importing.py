@@ -51,7 +51,14 @@ class ImportedBundle(Struct, frozen=True, kw_only=True):
 
 
 def import_bundle(
-    session: Session, path: Path, patient: str, *, confirm: str | None, system: str | None, answers: Mapping[int, str]
+    session: Session,
+    path: Path,
+    patient: str,
+    *,
+    confirm: str | None,
+    system: str | None,
+    answers: Mapping[int, str],
+    encoding: str | None,
 ) -> ImportedBundle:
     """Add each clinical resource of a file or a folder as a record of a DID, unless the hospital has it.
 
@@ -62,6 +69,7 @@ def import_bundle(
         "patient": patient,
         "confirm": confirm,
         "system": system,
+        "encoding": encoding,
         "node": session.node_folder.absolute(),
         "wallet": session.wallet.folder,
         "timeout": session.timeout_s,

@@ -5,4 +5,5 @@
 ``review`` finds misclassified records, and ``erasure`` erases or retains them. ``options`` has shared options, and
 ``study_view`` the de-identified reads of studies.
 ``conversion`` waits for the conversion of imported files, and ``dicom_folder`` packs a DICOM study.
+``encodings`` applies ``--encoding`` to a file.
 """

@@ -33,6 +33,7 @@ from cli.commands.record.conversion import (
     format_conversion_count,
 )
 from cli.commands.record.dicom_folder import pack_study
+from cli.commands.record.encodings import file_to_store
 from cli.commands.record.options import build_reingest_query, reingest_options
 from cli.commands.record.record_import import (
     classification_fields,
@@ -43,6 +44,7 @@ from cli.consent_text import format_categories
 from cli.layout import format_table, is_brief, printable
 from cli.lookup import describe_chart
 from cli.options import (
+    encoding_option,
     with_transaction_session,
 )
 from cli.summary import Summary, format_count
@@ -99,6 +101,7 @@ class _Upload(NamedTuple):
 @click.option("--sensitivity", "sensitivities", metavar="CODE", multiple=True, help="An HL7 sensitivity, such as PSY.")
 @click.option("--date", "days", metavar="YYYY-MM-DD", type=CLINICAL_DATE, help="The clinical day, month or year.")
 @click.option("--name", metavar="NAME", help="The file name that readers get; '' for none.  [that of FILE]")
+@encoding_option
 @click.option("--dry-run", is_flag=True, help="Show how each file would be classified; store nothing.")
 @reingest_options
 @with_transaction_session
@@ -110,6 +113,7 @@ def add_record(
     sensitivities: tuple[str, ...],
     days: tuple[str, str] | None,
     name: str | None,
+    encoding: str,
     dry_run: bool,
     again: tuple[str, ...],
     basis: str | None,
@@ -130,7 +134,7 @@ def add_record(
     stated = ClassificationHints(categories, days, tuple(map(parse_sensitivity, sensitivities)))
     if name and len(paths) > 1:
         raise usage_error("--name is for one file")
-    uploads = [_prepare(path, name, stated) for path in paths]
+    uploads = [_prepare(path, name, encoding, stated) for path in paths]
     if dry_run:
         return _dry_run_result(uploads)
     patient = find_did(session, who)
@@ -140,7 +144,7 @@ def add_record(
     return _add_several(session, uploads, patient, who, query)
 
 
-def _prepare(path: Path, name: str | None, stated: ClassificationHints) -> _Upload:
+def _prepare(path: Path, name: str | None, encoding: str, stated: ClassificationHints) -> _Upload:
     context = click.get_current_context()
     given = "the input" if path == _STANDARD_INPUT else printable(str(path))
     if path == _STANDARD_INPUT:
@@ -155,6 +159,7 @@ def _prepare(path: Path, name: str | None, stated: ClassificationHints) -> _Uplo
     # The node refuses it too, but only after the files before it have been added.
     if path.is_file() and not path.stat().st_size:
         raise CareTraceError("record.empty", f"{given} is empty, so nothing was added")
+    path = file_to_store(path, encoding, name or path.name)
     return _Upload(path, name, _with_guesses_from(name, _classify(path, stated)))
 
 

@@ -35,7 +35,9 @@ from caretrace.client.errors import CareTraceError
 from caretrace.protocol.record import TAGS_MAX
 from caretrace.text import EncodingError, decode_text
 from cli.commands.patient.names import StatedPatientIdentity
+from cli.commands.record.encodings import in_stated_encoding
 from cli.layout import is_brief, printable
+from cli.options import ENCODING_HINT
 from node.formats.analysis.bundles import (
     INLINED_TYPES,
     BundleEntry,
@@ -82,7 +84,8 @@ from node.formats.fhir.patient_matching import (
     subject_identifier_sets,
     subject_references_of,
 )
-from node.formats.hl7v2.charsets import split_file, with_encoding
+from node.formats.hl7v2.charsets import Hl7File, split_file
+from node.formats.xml_tree import declared_encoding
 
 # --- Reading files ----------------------------------------------------------------------------------------------------
 
@@ -172,7 +175,7 @@ class ParsedFhirFiles:
     unread: list[Path] = field(default_factory=list)
 
 
-def _read_entries(path: Path) -> ParsedFhirFiles:
+def _read_entries(path: Path, encoding: str) -> ParsedFhirFiles:
     """Read a file, or all JSON, NDJSON, XML and HL7 v2 files of a folder.
 
     Raises:
@@ -195,20 +198,20 @@ def _read_entries(path: Path) -> ParsedFhirFiles:
     read = ParsedFhirFiles(unread=unread)
     for each in paths:
         try:
-            _read_file(each, read, is_alone=len(paths) == 1)
+            _read_file(each, encoding, read, is_alone=len(paths) == 1)
         except msgspec.ValidationError:
             raise BundleError(f"{each} is not a FHIR Bundle") from None
         except FhirError as error:
             raise BundleError(f"{each}: {error}") from None
         except EncodingError as error:
-            raise BundleError(f"{each}: {error}", hint="save it as UTF-8") from None
+            raise BundleError(f"{each}: {error}", hint=ENCODING_HINT) from None
         except (ValueError, RecursionError) as error:
             raise BundleError(f"{each} is not JSON: {error}") from None
     return read
 
 
-def _read_file(path: Path, read: ParsedFhirFiles, *, is_alone: bool) -> None:
-    content = path.read_bytes()
+def _read_file(path: Path, encoding: str, read: ParsedFhirFiles, *, is_alone: bool) -> None:
+    content = in_stated_encoding(path.read_bytes(), encoding)
     if content.startswith(_COMPRESSED):
         raise BundleError(f"{path} is a compressed file", hint="unpack it, and import the file or folder in it")
     for name, category, is_of_format in _SINGLE_FILES:
@@ -217,6 +220,8 @@ def _read_file(path: Path, read: ParsedFhirFiles, *, is_alone: bool) -> None:
             raise BundleError(f"{path} is {name}, not FHIR", hint=f"add it as one record: {command}")
     found: list[RawResource | None]
     if is_markup(content):
+        if not content.isascii():
+            decode_text(content, declared_encoding(content))  # The parser would take any bytes.
         found, meta = _markup(path, content)
     elif starts_like_hl7v2(content):
         found = _hl7_messages(path, content)
@@ -235,12 +240,12 @@ def _read_file(path: Path, read: ParsedFhirFiles, *, is_alone: bool) -> None:
     read.entries.extend(each for each in entries if each.kind != "OperationOutcome")
 
 
-def _hl7_messages(path: Path, content: bytes, encoding: str = "") -> list[RawResource | None]:
+def _hl7_messages(path: Path, content: bytes) -> list[RawResource | None]:
     """Return each message of a file, and their patients. Only a file with one message keeps its bytes."""
     # Imported late: few files need the library.
     from node.formats.hl7v2.parser import parse_messages, translate_parser_errors
 
-    file = with_encoding(content, *filter(None, [encoding]))
+    file = Hl7File.of(content)
     if file.fault:
         raise EncodingError(file.fault)
     try:
@@ -483,7 +488,7 @@ def read_patient_bundles(folder: Path, on_skipped: Callable[[str], None]) -> lis
     return bundles
 
 
-def read_patient_bundle(path: Path) -> PatientBundle:
+def read_patient_bundle(path: Path, encoding: str = "") -> PatientBundle:
     """Read one patient's Bundle or NDJSON file, or a folder of them.
 
     Raises:
@@ -491,7 +496,7 @@ def read_patient_bundle(path: Path) -> PatientBundle:
     """
     if not path.exists():
         raise BundleError(f"{path} is not a file")
-    read = _read_entries(path)
+    read = _read_entries(path, encoding)
     records = [each for each in read.entries if each.kind not in PEOPLE_AND_PLACES]
     people, names = _patient_of_file(path, read.entries, records)
     person = people[0] if people else {}

@@ -46,7 +46,7 @@ from cli.commands.record.conversion import await_conversions, conversion_fields,
 from cli.commands.record.options import build_reingest_query, reingest_options
 from cli.layout import format_table, is_brief, printable
 from cli.lookup import describe_chart
-from cli.options import with_transaction_session
+from cli.options import encoding_option, with_transaction_session
 from cli.progress import Progress
 from cli.summary import StatusMark, Summary, format_count
 from node.formats.analysis.classification import (
@@ -141,6 +141,7 @@ class _Sending(NamedTuple):
 @click.option("--dry-run", is_flag=True, help="Show how each record would be classified; store nothing.")
 @click.option("--system", metavar="NAME", help="The system or program that made the file.  [import]")
 @click.option("--answer", "answers", metavar="ENTRY=RECORD", multiple=True, help="Answer a question: 7=r-… or 7=new.")
+@encoding_option
 @reingest_options
 @with_transaction_session
 def import_bundle(
@@ -151,6 +152,7 @@ def import_bundle(
     dry_run: bool,
     system: str | None,
     answers: tuple[str, ...],
+    encoding: str,
     again: tuple[str, ...],
     basis: str | None,
     by: str,
@@ -173,7 +175,7 @@ def import_bundle(
     The hospital remembers each patient's MRNs. It refuses a file with another patient's MRN.
     """
     patient = find_did(session, who)
-    bundle = read_patient_bundle(path)
+    bundle = read_patient_bundle(path, encoding)
     query: Json = {"patient": patient, "system": system, "by": by} | build_reingest_query(session, again, basis)
     sending = _Sending(
         query, dict(_parse_answer(session, each, len(bundle.resources) + len(bundle.withdrawn)) for each in answers)

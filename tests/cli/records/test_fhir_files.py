@@ -79,7 +79,7 @@ def test_cda_documents_of_one_patient_are_read_alone_and_as_a_folder(tmp_path: P
         ("Discharge summary", "2024-05-02"),
         ("Referral", "2024-05-02"),
     ]
-    (tmp_path / "another.xml").write_text(CDA.format(title="Letter", number=78))
+    (tmp_path / "another.xml").write_text(CDA.format(title="Letter", number=78), encoding="latin-1")
     with pytest.raises(BundleError, match="contains 2 patients"):
         read_patient_bundle(tmp_path)
 
