@@ -2,19 +2,13 @@
 
 import re
 import time
-from calendar import monthrange
 from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 
-from caretrace.protocol.gs1 import days_meant
+from caretrace.protocol.dates import end_of_month, has_other_words, possible_days, possible_months
 from cli.local_time import Zone
 
-ISO_MONTH = re.compile(r"\A(\d{4})-(\d{2})(?:-00)?\Z", re.ASCII)
-_YEAR = re.compile(r"\A\d{4}\Z", re.ASCII)
-# With dots, the day always comes first. With slashes, that depends on the country.
-_DOTTED = re.compile(r"\A(\d{1,2})\. ?(\d{1,2})\. ?(\d{4}|\d{2})\Z", re.ASCII)
-_MONTH_FIRST = re.compile(r"\A(\d{1,2})[./](\d{4})\Z", re.ASCII)
-_NAMED_MONTH_FORMS = ("%d %b %Y", "%d %B %Y", "%b %d %Y", "%B %d %Y")
+_YEAR = re.compile(r"\d{4}", re.ASCII)
 _DAYS_FROM_TODAY = {"yesterday": -1, "today": 0, "tomorrow": 1}
 _DAY_AND_CLOCK = re.compile(r"(?P<day>.+?),? (?P<clock>\d\d?:\d\d(?P<seconds>:\d\d)?)(?: (?P<zone>\S+))?", re.ASCII)
 _DURATION = re.compile(r"(?P<count>\d{1,6}) ?(?P<unit>[A-Za-z]+)(?P<ago> ago)?", re.ASCII)
@@ -40,39 +34,29 @@ def parse_days(text: str, year_max: int = 2099, zone: Zone = None) -> tuple[date
     A year of two digits is the latest one up to ``year_max``. "today" is that of ``zone``.
 
     Raises:
-        ValueError: there is no such day, or the text has several meanings.
+        ValueError: the text has several meanings.
     """
-    if _YEAR.match(text):
+    if _YEAR.fullmatch(text):
         return date(int(text), 1, 1), date(int(text), 12, 31)
-    if month := _MONTH_FIRST.match(text):
-        text = f"{month[2]}-{month[1].zfill(2)}"
-    if month := ISO_MONTH.match(text):
-        first = date(int(month[1]), int(month[2]), 1)
-        return first, first.replace(day=monthrange(first.year, first.month)[1])
-    day = _parse_day(text, year_max, zone)
-    return (day, day) if day else None
+    if day := _parse_day(text, year_max, zone):
+        return day, day
+    # "3.11" and "3 Nov" are no months, so a year needs its century.
+    month = _only_one(text, possible_months(text, range(0)))
+    return (month, end_of_month(month)) if month else None
 
 
 def _parse_day(text: str, year_max: int = 2099, zone: Zone = None) -> date | None:
     if text.lower() in _DAYS_FROM_TODAY:
         return datetime.now(UTC).astimezone(zone).date() + timedelta(days=_DAYS_FROM_TODAY[text.lower()])
-    if dotted := _DOTTED.match(text):
-        year = int(dotted[3])
-        if len(dotted[3]) == 2:
-            year = year_max - (year_max - year) % 100
-        return date(year, int(dotted[2]), int(dotted[1]))
-    if text.count("/") == 2:
-        meant = days_meant(text)
-        if len(meant) != 1:
-            several = " or ".join(sorted(map(str, meant)))
-            raise ValueError(f"{text!r} can mean {several}" if meant else f"{text!r} is not a day")
-        return meant.pop()
-    with suppress(ValueError):
-        return date.fromisoformat(text)
-    for form in _NAMED_MONTH_FORMS:
-        with suppress(ValueError):
-            return date(*time.strptime(text.replace(",", ""), form)[:3])
-    return None
+    return _only_one(text, possible_days(text, range(year_max - 99, year_max + 1)))
+
+
+def _only_one(text: str, meanings: list[date]) -> date | None:
+    if not meanings or has_other_words(text):
+        return None
+    if len(meanings) > 1:
+        raise ValueError(f"{text!r} can mean {' or '.join(sorted(map(str, meanings)))}")
+    return meanings[0]
 
 
 def parse_time(text: str, zone: Zone, *, is_end: bool, is_past: bool) -> int:
@@ -129,7 +113,7 @@ def _add_months(time_s: int, count: int) -> int:
     moment = datetime.fromtimestamp(time_s, UTC)
     year, months = divmod(moment.year * 12 + moment.month - 1 + count, 12)
     first = moment.replace(year=year, month=months + 1, day=1)
-    return int(first.replace(day=min(moment.day, monthrange(year, first.month)[1])).timestamp())
+    return int(first.replace(day=min(moment.day, end_of_month(first).day)).timestamp())
 
 
 def _parse_time_of_day(text: str, zone: Zone, *, to_end_of_minute: bool) -> datetime | None:

@@ -1,6 +1,5 @@
 """The types of options that take a time, a day or an expiry. ``time_parsing`` reads the texts."""
 
-from calendar import monthrange
 from contextlib import suppress
 from datetime import UTC, datetime
 
@@ -9,12 +8,13 @@ from typing_extensions import override
 
 from caretrace.client.session import Session
 from caretrace.client.times import datetime_from_ms, rfc3339_from_ms
-from caretrace.protocol.gs1 import Gs1Error, calendar_date, days_meant
+from caretrace.protocol.dates import possible_expiries
+from caretrace.protocol.gs1 import Gs1Error, calendar_date
 from cli.command import TerminalFeedback
 from cli.local_time import hospital_zone, local_time
 from cli.options import SEARCHED_PERIOD, NodeResolvedArgument
 from cli.summary import format_local_time
-from cli.time_parsing import ISO_MONTH, UnknownZoneError, may_mean_months, parse_days, parse_time
+from cli.time_parsing import UnknownZoneError, may_mean_months, parse_days, parse_time
 
 
 def _warn_of_minutes(text: str, time_s: int) -> None:
@@ -107,25 +107,6 @@ class SearchBoundParam(click.ParamType[NodeResolvedArgument]):
         return NodeResolvedArgument(read)
 
 
-class ProductExpiryParam(TimeParam):
-    """The last second in which a product can be used; a month, or day 00 as in GS1 barcodes, means the month's end."""
-
-    def __init__(self) -> None:
-        """Read the end of a period."""
-        super().__init__(is_end=True)
-
-    @override
-    def convert(self, value: str | int, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        """Read an expiry.
-
-        Raises:
-            BadParameter: it is not one.
-        """
-        if isinstance(value, str) and (month := ISO_MONTH.match(value)) and 1 <= int(month[2]) <= 12:
-            value = f"{month[1]}-{month[2]}-{monthrange(int(month[1]), int(month[2]))[1]}"
-        return super().convert(value, param, ctx)
-
-
 class PrintedExpiryParam(click.ParamType[str]):
     """The expiry on a pack, as ``YYMMDD`` like in its barcode."""
 
@@ -139,22 +120,14 @@ class PrintedExpiryParam(click.ParamType[str]):
             BadParameter: there is no such day.
         """
         value = value.strip()
-        month = ISO_MONTH.match(value)
-        if month:
-            digits = f"{month[1][2:]}{month[2]}00"
-        elif "-" in value:
-            digits = value[2:].replace("-", "")
-        else:
-            digits = value
-        try:
-            calendar_date(digits, 2000)
-        except Gs1Error:
-            days = days_meant(value)
-            if len(days) != 1:
-                what = "can mean several days" if days else "is not an expiry date"
-                self.fail(f"{value!r} {what}: 2028-06-30, 06/2028 or, as in the barcode, 280630", param, ctx)
-            return days.pop().strftime("%y%m%d")
-        return digits
+        with suppress(Gs1Error):
+            calendar_date(value, 2000)
+            return value
+        days = possible_expiries(value)
+        if len(days) != 1:
+            what = "can mean several days" if days else "is not an expiry date"
+            self.fail(f"{value!r} {what}: 2028-06-30, 06/2028 or, as in the barcode, 280630", param, ctx)
+        return days.pop().strftime("%y%m%d")
 
 
 class DayParam(click.ParamType[int]):
@@ -212,7 +185,8 @@ FIRST_DAY = DayParam()
 LAST_DAY = DayParam(is_end=True)
 MOMENT = TimeParam()
 END = TimeParam(is_end=True)
-EXPIRY = ProductExpiryParam()
+EXPIRY = TimeParam(is_end=True)
+"""The last second in which a product can be used. A month, or day 00 as in GS1 barcodes, means the month's end."""
 PRINTED_EXPIRY = PrintedExpiryParam()
 RETENTION = RetentionParam(is_past=True)
 SINCE = SearchBoundParam()

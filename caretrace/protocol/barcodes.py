@@ -34,7 +34,8 @@ from typing import Literal, NamedTuple
 from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
 from caretrace.protocol import gs1
-from caretrace.protocol.gs1 import Gs1Error, days_meant
+from caretrace.protocol.dates import possible_expiries
+from caretrace.protocol.gs1 import Gs1Error
 
 # --- Barcodes and links -----------------------------------------------------------------------------------------------
 # Element strings as printed and as scanned, and GS1 Digital Link URIs.
@@ -427,7 +428,7 @@ def _named(text: str) -> Iterator[Elements]:
     if expiry is None:
         yield found
     else:
-        yield from (found | {"17": f"{day:%y%m%d}"} for day in sorted(days_meant(expiry)))
+        yield from (found | {"17": f"{day:%y%m%d}"} for day in sorted(possible_expiries(expiry)))
 
 
 def _unlabelled(text: str) -> Iterator[tuple[Elements, bool]]:

@@ -39,7 +39,8 @@ from caretrace.client.session import Session
 from caretrace.operations.product import BARCODE, ScannedText
 from caretrace.protocol import gs1
 from caretrace.protocol.barcodes import exact_readings, read_carrier, read_epc
-from caretrace.protocol.gs1 import Gs1Error, days_meant
+from caretrace.protocol.dates import possible_expiries
+from caretrace.protocol.gs1 import Gs1Error
 from caretrace.tables import SEPARATORS, NoHeaderError, TableError, clean_cell, find_table, lines_of
 from caretrace.text import has_undecoded_bytes
 from cli.command import CommandResult, read_text
@@ -505,7 +506,7 @@ def _compare(file: Path, line: int, column: str, text: str, named: Mapping[str, 
     if ROUNDED.fullmatch(text):
         raise _bad_line(file, line, f"the spreadsheet has rounded {text}", _AS_TEXT)
     if column == "expiry" and named.get("expiry_s") is not None:
-        if gs1.expiry_day(named["expiry_s"]) not in days_meant(text):
+        if gs1.expiry_day(named["expiry_s"]) not in possible_expiries(text):
             raise _bad_line(
                 file, line, f"the expiry {_shown(text)} is not that of --expiry", "make a list for each lot"
             )

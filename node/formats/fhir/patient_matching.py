@@ -22,7 +22,6 @@ import re
 import unicodedata
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import date
 from itertools import pairwise
@@ -31,6 +30,7 @@ from urllib.parse import unquote
 
 import msgspec
 
+from caretrace.protocol.dates import possible_days, without_clock
 from node.formats.fhir.elements import R4_TYPES, FhirError, values_at
 from node.formats.fhir.mrn import Mrn, is_resource_id
 
@@ -467,7 +467,6 @@ def _is_accent(letter: str) -> bool:
 TEXT_MAX = 200
 _BORN = re.compile(r"(?!0000)[0-9]{4}(-(0[1-9]|1[0-2])(-(0[1-9]|[12][0-9]|3[01]))?)?")
 _AGE_MAX = 125
-_MONTHS = ["jan|jae", "feb", "mar|mae|mrz", "apr", "may|mai", "jun", "jul", "aug", "sep", "oct|okt", "nov", "dec|dez"]
 _PARTICLES = frozenset(["al", "da", "de", "del", "den", "der", "di", "du", "el", "la", "le", "van", "von", "zu"])
 _USES = ("official", "usual", None)
 # Numbers of social security, driving licences, passports and insurances. Lists should not spread them.
@@ -684,32 +683,12 @@ def _address(place: dict[str, Any]) -> str:
     return sanitise_text(", ".join(filter(None, lines))) or _text(place, "text")
 
 
-def parse_birth_dates(text: str, today: date) -> list[str]:
+def parse_birth_dates(text: str, today: date, orders: Sequence[str] = ()) -> list[str]:
     """Return the birth dates that a typed date can mean. 2/9/1951 has two meanings, and 30.2.1951 has none."""
-    plain = unicodedata.normalize("NFKC", text).casefold().replace("ä", "ae").strip()
-    plain = re.sub(r"(?<=\d)(st|nd|rd|th)\b|t\d\d:.*", "", plain)
-    numbers = re.findall(r"[0-9]+", plain)
-    words = re.findall(r"[a-z]{3,}", plain)
-    readings: list[Sequence[str]] = []
-    if words and len(numbers) == 2:
-        # A passport names the month in two languages.
-        months = [str(place) for place, names in enumerate(_MONTHS, 1) if re.match(names, words[-1])]
-        day, year = sorted(numbers, key=len)
-        readings = [(year, month, day) for month in months]
-    elif len(numbers) == 1 and not words and len(digits := numbers[0]) in (6, 8):
-        readings = [(digits[:-4], digits[-4:-2], digits[-2:]), (digits[4:], digits[2:4], digits[:2])]
-    elif len(numbers) == 3 and not words:
-        readings = [numbers] if len(numbers[0]) == 4 else [numbers[::-1]]
-        if len(numbers[0]) < 4 and "." not in plain:
-            readings.append((numbers[2], numbers[0], numbers[1]))
-    found = []
-    for year, month, day in readings:
-        for century in ("19", "20") if len(year) == 2 else ("",):
-            with suppress(ValueError, OverflowError):
-                found.append(date(int(century + year), int(month), int(day)))
+    found = possible_days(without_clock(text), range(today.year - _AGE_MAX, today.year + 2), orders)
     # A child may be born on a day that has not begun in UTC.
     possible = (each for each in found if (each - today).days <= 1 and today.year - each.year <= _AGE_MAX)
-    return list(dict.fromkeys(each.isoformat() for each in possible))
+    return [each.isoformat() for each in possible]
 
 
 def name_edit_distance(typed: str, person: Demographics, *, needs_given: bool = False) -> int | None:

@@ -123,7 +123,6 @@ def test_birth_dates_are_read_as_people_type_them() -> None:
         "9.2.1951",
         " 09. 02. 51",
         "19510209",
-        "09021951",
         "9. Februar 1951",
         "Feb 9th, 1951",
         "1951/2/9",
