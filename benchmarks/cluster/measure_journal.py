@@ -9,6 +9,7 @@ import tempfile
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from threading import Thread
 
@@ -61,7 +62,7 @@ def delay_link(port: int, to_port: int) -> None:
             nursery.start_soon(Line(ROUND_TRIP_S / 2).carry, client, server)
             nursery.start_soon(Line(ROUND_TRIP_S / 2).carry, server, client)
 
-    trio.run(lambda: trio.serve_tcp(relay, port, host="127.0.0.1"))
+    trio.run(partial(trio.serve_tcp, relay, port, host="127.0.0.1"))
 
 
 def feed_rate(folder: Path) -> dict[str, float]:

@@ -138,7 +138,7 @@ class LoadedHospital:
         return self._product("recall", "--local", "--gtin", GTIN, "--lot", f"K{number}", "--reference", "D", "--yes")
 
     def implant(self, number: int) -> bool:
-        return self._product("implant", "--unverified", "--udi", f"(01){GTIN}(10)I{number}(21)1", "--patient", "pia")
+        return self._product("implant", *self._pack(f"I{number}"))
 
     def writers(self) -> dict[str, Callable[[int], object]]:
         return {
@@ -188,17 +188,18 @@ class LoadedHospital:
         return sum(map(len, self.acknowledged.values()))
 
     def missing(self) -> dict[str, list[int]]:
-        """Return the acknowledged writes that users cannot find now. Looking for implants recalls their lots."""
+        """Return the acknowledged writes that users cannot find now."""
         desk = self._client()
         until(lambda: not self._absent("HL7 results", self._chart("Observation", 1)), every_s=1, tell=self.log)
         objections = {int(each.number.split("|")[-1]) for each in desk.ask(OBJECTIONS, NoQuestion()).objections}
         looks = self.network.ask("audit", "patient", self.pia, "--looks", "--unfold", "--node", "north")
+        implants = self.network.ask("product", "implants", "--patient", "pia", "--node", "north")["implants"]
         has: dict[str, Callable[[int, object], object]] = {
             "HL7 admissions": lambda number, _: desk.ask(FIND_PATIENTS, NameSearch(number=str(number))).patients,
             "opt-outs": lambda number, _: number in objections,
             "large records": lambda _, added: self.content_of(added[0]) == added[1],
-            "recalls": lambda number, _: "recalled" in self._dispense(f"K{number}"),
-            "implants": lambda number, _: self.pia in self._recall(f"I{number}"),
+            "recalls": lambda number, _: "product.recalled" in self._dispense(f"K{number}"),
+            "implants": lambda number, _: f"I{number}" in {each["lot"] for each in implants},
         }
         found = {
             kind: [number for number, answer in self.acknowledged[kind].items() if not is_there(number, answer)]
@@ -225,13 +226,11 @@ class LoadedHospital:
     def _product(self, *arguments: str) -> bool:
         return self.network.run("product", *arguments, "--node", "north", "--timeout", "15").returncode == 0
 
-    def _dispense(self, lot: str) -> str:
-        pack = ("--unverified", "--udi", f"(01){GTIN}(10){lot}(21)1", "--patient", "pia")
-        return self.network.run("product", "dispense", *pack, "--node", "north", "--json").stdout
+    def _pack(self, lot: str) -> tuple[str, ...]:
+        return "--unverified", "--udi", f"(01){GTIN}(10){lot}(21){lot}", "--patient", "pia"
 
-    def _recall(self, lot: str) -> str:
-        of_lot = ("--gtin", GTIN, "--lot", lot, "--reference", "D", "--yes")
-        return json.dumps(self.network.ask("product", "recall", "--local", *of_lot, "--node", "north"))
+    def _dispense(self, lot: str) -> str:
+        return self.network.run("product", "dispense", *self._pack(lot), "--node", "north", "--json").stdout
 
     def _send(self, kind: str, mrn: int, *segments: str) -> bool:
         header = f"MSH|^~\\&|HIS|NORTH|CT|NORTH|{hl7_time(time.time())}||{kind}|M{next(self.numbers)}|P|2.5.1"
