@@ -225,7 +225,7 @@ class ChartActivationService:
             age_on(datetime.fromtimestamp(now_s, UTC).date(), real.birth_date, at_most=False) >= ADULT_AGE
             and not any(is_delegate(state, chart, each, now_s) for each in DELEGATES.get(state, chart))
             and sponsor_and_custodians(state, chart) <= {*member_and_predecessors(context.member, state)}
-            and not await in_thread(lambda: any(map(self._holds.freezes, (chart, account))), reads_only=True)
+            and not await in_thread(lambda: any(map(self._holds.group_freezes, (chart, account))), reads_only=True)
         )
 
     async def _has_died(self, chart: bytes) -> bool:
