@@ -12,6 +12,10 @@ from node.formats.conversion.datatypes import add_mark, build_extension, concept
 from node.formats.conversion.facts import ClinicalFact, Json
 from node.formats.fhir.extensions import CHANGED, DISPUTED_VALUE
 
+OTHER_TIME = "A later message corrects or withdraws this test with another collection time. It may mean this result."
+OTHER_TIME_OF_CORRECTION = "This correction has another collection time than an earlier result, which it may replace."
+REPORTED_AGAIN = "This was cancelled, and then sent again without a new report time. Ask the laboratory if it stands."
+
 
 def digest_lines(result: Json) -> tuple[bytes, ...]:
     """Return a digest of each line of a text or a coded value. They show whether a later result contains it."""
@@ -48,6 +52,11 @@ def mark_disputed(result: Json, reported: str) -> Json:
         description = f"{result.get('description', '')} {note}".lstrip()
         return result | {"extension": [extension], "description": description}
     return add_mark(result, extension, note)
+
+
+def mark_doubtful(result: Json, note: str) -> Json:
+    """Return a result that is disputed for the reason in a note."""
+    return add_mark(result, {"url": DISPUTED_VALUE, "valueBoolean": True}, note)
 
 
 def build_second_results(facts: Sequence[ClinicalFact], disputed: Sequence[ClinicalFact]) -> list[ClinicalFact]:

@@ -20,3 +20,8 @@ def message_content_digest(message: bytes) -> str:
     has_time = any(each.startswith(("EVN", "OBR", "RXA")) for each in said)
     named = (*header[2:4], *header[8:9], *(() if has_time else header[6:7]), *said)
     return blake2b("\r".join(named).encode(errors="replace"), digest_size=16).hexdigest()
+
+
+def message_name(message: bytes) -> str:
+    """Return the name by which a resend finds a message's record."""
+    return f"urn:caretrace:message:{message_content_digest(message)}"

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from node.formats.fhir.patient_matching import Demographics
 from node.formats.hl7v2.charsets import Hl7File
 from node.formats.hl7v2.content import possible_types, reports_wrong_patient
+from node.formats.hl7v2.digest import message_name
 from node.formats.hl7v2.events import (
     Hl7Patient,
     control_id,
@@ -30,7 +31,6 @@ from node.hospital.ehr.hl7.adt import RELATING_EVENTS, AdtHandler
 from node.hospital.ehr.hl7.encodings import encoding_error, read_in_senders_encoding
 from node.hospital.ehr.hl7.errors import ENCODING, INVALID, NO_MRN, Hl7MessageError
 from node.hospital.ehr.hl7.inbox_store import InboxEntry, MessageFailure
-from node.hospital.ehr.hl7.message_store import message_name
 from node.hospital.ehr.hl7.unusable import UnusableMessage, name_without_files
 from node.hospital.member.context import MemberContext
 from node.hospital.people.identity_rules import normalise_identifier

@@ -24,6 +24,7 @@ prescription in an RDE is ``discarded``, so the chart's medicines have a gap unt
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from itertools import islice
 from typing import NamedTuple
 
 from caretrace.protocol.ids import IdKind
@@ -33,7 +34,7 @@ from node.formats.conversion.facts import EMBEDDED_CDA, ClinicalFactStatus, Conv
 from node.formats.conversion.originals import ParsedOriginal, assign_fact_ids, convert_cda_or_hl7v2, parse_original
 from node.formats.fhir.elements import FhirError
 from node.formats.hl7v2.content import clinical_segments, possible_types, reports_wrong_patient
-from node.formats.hl7v2.digest import message_content_digest
+from node.formats.hl7v2.digest import message_name
 from node.formats.hl7v2.events import Hl7Event
 from node.hospital.ehr.fhir.sync import ChartSynchroniser
 from node.hospital.ehr.hl7.errors import (
@@ -58,6 +59,7 @@ from node.hospital.people import mpi
 from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.conversion.converter import RecordConverter
 from node.hospital.records.conversion.plan import UNREADABLE, fact_id_scope
+from node.hospital.records.conversion.planning.repeated_messages import reverses_last_word
 from node.hospital.records.conversion.retractor import FactRetractor
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.executor import COMMIT_S
@@ -67,7 +69,7 @@ from node.hospital.records.ingest.service import IngestService
 from node.hospital.records.ingest.uploads import RecordMetadata, UploadError
 from node.hospital.records.labels.service import InvalidLabelError, LabelKeyUnavailableError
 from node.hospital.records.release.release_policy import FROZEN
-from node.hospital.records.store.derivation_table import DerivationTable
+from node.hospital.records.store.derivation_table import ConversionRoleFlags, DerivationTable, iter_chart_versions
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_versions
 from node.settings.config import EhrSettings
@@ -76,6 +78,8 @@ CONTENT_OUTCOMES = ("stored", "repeated", "withheld", "discarded", "ignored")
 """What can become of a message's content. Appointments, bills and mere orders are ``ignored``."""
 _EVENT_ONLY = "event_only"
 """The message has only updated a patient or a visit, or announced news on the FHIR server."""
+_AWAITED_VERSIONS_MAX = 64
+"""A cancellation that is not converted yet is among a chart's newest records."""
 _ORDERS = {"ServiceRequest"}
 _ADMINISTRATIVE_KINDS = ("BAR", "DFT", "OMG", "OMI", "OML", "ORM", "SIU")
 """Bills, orders and appointments. Their diagnoses, allergies and observations only repeat the chart."""
@@ -91,11 +95,6 @@ class _ClinicalMessage(NamedTuple):
     types: tuple[str, ...]
     original: ParsedOriginal | None
     conversions: list[Conversion]
-
-
-def message_name(message: bytes) -> str:
-    """Return the name by which a resend finds a message's record."""
-    return f"urn:caretrace:message:{message_content_digest(message)}"
 
 
 @contextmanager
@@ -248,6 +247,7 @@ class Hl7MessageStore:
             await self._retract(clinical, chart)
         if bool(obstacle) or await in_thread(self._is_erased, chart, clinical.name):
             return "withheld"
+        clinical = await self._named_apart_from_resends(clinical, chart)
         stated = None
         if notice.kind == "ADT":
             stated = await in_thread(statements_in, clinical.content, clinical.conversions[0], mrns[0], notice.visit)
@@ -263,6 +263,32 @@ class Hl7MessageStore:
         elif stated:  # A crash may have come between its record and ``remember``.
             await in_thread(self._repeats.reset, chart)
         return "stored" if is_new else "repeated"
+
+    async def _named_apart_from_resends(self, clinical: _ClinicalMessage, chart: bytes) -> _ClinicalMessage:
+        """Give a repeated message a name of its own if it reports a cancelled result again, or cancels that again."""
+        if not any(each.lab_orders for each in clinical.conversions):
+            return clinical
+        if (unconverted := await in_thread(self._unconverted_since, chart, clinical.name)) is None:
+            return clinical
+        with _translate_conversion_errors():
+            for original in unconverted:
+                await RecordConverter(self._components).convert(original)
+        table = self._components.held.derivations
+        for each in clinical.conversions:
+            if await in_thread(reverses_last_word, table, each, fact_id_scope(chart, IMPORT)):
+                return clinical._replace(name=f"{clinical.name}:{each.sent_s}")
+        return clinical
+
+    def _unconverted_since(self, chart: bytes, name: str) -> list[bytes] | None:
+        """Return the newest originals that await conversion, the oldest first; None if no message has this name."""
+        if not IngestRecordLookup(self._components.fact_store, chart).named(name):
+            return None
+        state = self._components.ledger.state
+        table = self._components.held.derivations
+        newest = islice(iter_chart_versions(state, chart), _AWAITED_VERSIONS_MAX)
+        originals = (each for each in newest if ConversionRoleFlags.ORIGINAL in table.role_of(RECORDS.get(state, each)))
+        rows = ((each, table.find_original(load_versions(state, each)[0])) for each in originals)
+        return [each for each, row in rows if not (row and row.is_done)][::-1]
 
     async def _add_to_chart(
         self, clinical: _ClinicalMessage, notice: Hl7Event, chart: bytes, mrns: Sequence[str]

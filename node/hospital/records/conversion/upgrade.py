@@ -13,6 +13,8 @@ from node.hospital.member.stored_records import StoredRecordWorker, declare_prog
 from node.hospital.member.threads import in_thread
 from node.hospital.records.conversion.converter import ConversionWorker
 from node.hospital.records.conversion.misread import find_misread_message, leave_gap_if_misread
+from node.hospital.records.conversion.planning.naming import find_reworded_procedure
+from node.hospital.records.conversion.planning.other_times import find_stored_orphans
 from node.hospital.records.conversion.planning.twins import find_stored_twins
 from node.hospital.records.ingest.planner import IngestError
 from node.hospital.records.ingest.request import IngestComponents
@@ -21,7 +23,7 @@ from node.ledger.contracts.record_state import load_versions, require_record
 UpgradeRule = Callable[[IngestComponents, bytes], Iterable[bytes]]
 """It blocks. After an interruption, it may see a version twice."""
 
-RULES: tuple[UpgradeRule, ...] = (find_stored_twins, find_misread_message)
+RULES: tuple[UpgradeRule, ...] = (find_stored_twins, find_misread_message, find_stored_orphans, find_reworded_procedure)
 
 
 class ReconversionWorker(StoredRecordWorker):

@@ -138,7 +138,8 @@ function resultLine(same, ofTest) {
   const isPregnancy = !newer && saysPregnant(item) && !(yearsOld(item, item.now) > PREGNANCY_YEARS);
   const wasCritical = isNormal(item) ? earlier.filter((each) => each.isCritical)
     .map((each) => words('chart.wasCritical', { value: amountOf(each), flag: each.flag || each.wholeFlag, day: sourceWords(item, each) })) : [];
-  const trend = !isLasting(item) && !(wasCritical.length && earlier[0].isCritical) && trendOf(item, earlier[0]);
+  const isInDoubt = [item, earlier[0]].some((each) => each && isDisputed(each));
+  const trend = !isInDoubt && !isLasting(item) && !(wasCritical.length && earlier[0].isCritical) && trendOf(item, earlier[0]);
   const sources = same.flatMap((each) => [each, ...each.repeats]);
   const isQuiet = !mark && !wasCritical.length && !item.susceptibility && !item.isolate && !isPregnancy && !remarks.length && !isLasting(item) && !item.isFuture && !item.unknown.length;
   const isInRange = isJudged && !(item.parts ?? [item]).some(({ lacksLimits }) => lacksLimits);

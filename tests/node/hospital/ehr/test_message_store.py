@@ -3,6 +3,7 @@
 import hl7
 import pytest
 
+from caretrace.clinical.extracts import is_disputed
 from node.hospital.ehr.gap_messages import SyncCoverageQuery
 from node.hospital.records.ingest.uploads import UploadError
 from node.ledger.contracts.entries import PEOPLE
@@ -50,19 +51,40 @@ async def test_each_type_reaches_a_physician_elsewhere_and_a_resend_adds_nothing
     assert town.north.ehr.inbox.outcomes == {"stored": 5, "repeated": 1, "event_only": 1}
 
 
-@pytest.mark.parametrize(("reported", "status"), [("", "cancelled"), ("202603011200", "final")])
-async def test_a_cancellation_is_undone_by_a_new_report_but_not_by_a_resend(town, reported, status):
-    def report(hour, issued, order_status, *results):
-        order = f"OBR|1||L1|^Panel|||202603010800{'|' * 15}{issued}|||{order_status}"
-        return hl7_message("ORU^R01", order, *results, sent=f"20260301{hour}0000+0000")
+def potassium_report(step):
+    """The hour of sending, and a status of OBX-11, "order" for X in OBR-25, or "new" for a new report time."""
+    hour, status = step.split()
+    issued = f"20260301{hour}00" if status == "new" else ""
+    order = f"OBR|1||L1|^Panel|||202603010800{'|' * 15}{issued}|||{'X' if status == 'order' else 'F'}"
+    result = f"OBX|1|NM|^K||{'' if status == 'X' else 6.9}|mmol/L|||||{'F' if status == 'new' else status}"
+    return hl7_message("ORU^R01", order, *[result] * (status != "order"), sent=f"20260301{hour}0000+0000")
 
-    result = "OBX|1|NM|^K||6.9|mmol/L|||||F"
 
-    for each in (report(10, "", "F", result), report(11, "", "X"), report(12, reported, "F", result)):
-        assert await send(town, each) == "AA"
+@pytest.mark.parametrize("is_hurried", [False, True], ids=["converted in turn", "sent at once"])
+@pytest.mark.parametrize(
+    ("steps", "state"),
+    [
+        ("10 F, 11 F", "final"),
+        ("10 F, 11 order, 10 F", "cancelled"),
+        ("10 F, 11 order, 12 new", "final"),
+        ("10 F, 11 order, 12 F", "final, disputed"),
+        ("10 F, 11 order, 12 F, 12 F, 13 F", "final, disputed"),
+        ("10 F, 11 order, 12 F, 13 order", "cancelled"),
+        ("10 F, 11 X, 12 F", "final, disputed"),
+        ("10 F, 11 X, 12 F, 13 X", "cancelled"),
+        ("10 F, 11 D, 12 F", "final, disputed"),
+        ("10 F, 11 W, 12 F", ""),
+    ],
+)
+async def test_a_cancelled_result_that_is_only_sent_again_later_is_disputed(town, steps, state, is_hurried):
+    for message in map(potassium_report, steps.split(", ")):
+        await (town.north.ehr.admissions.handle_message(message) if is_hurried else send(town, message))
+    await town.settle()
 
     found, gaps = await town.resources("Observation")
-    assert ([each["status"] for each in found], gaps) == ([status], [])
+    standing = [each for each in found if each["status"] != "entered-in-error"]
+    states = [each["status"] + ", disputed" * is_disputed(each) for each in standing]
+    assert ("; ".join(states), gaps) == (state, [])
 
 
 async def test_appointments_and_mere_orders_are_counted_as_ignored(town):

@@ -105,7 +105,7 @@ async def test_a_fact_returns_to_what_an_earlier_document_states_when_the_later_
 
 
 @slow
-async def test_status_u_keeps_the_value_and_a_correction_with_another_time_is_a_gap(town):
+async def test_status_u_keeps_the_value_and_a_correction_with_another_time_replaces_nothing(town):
     await town.ingest(oru(("K", 4.1, "P")))
     await town.ingest(oru(("K", "", "U"), hour=13))
     (result,), _ = await town.resources(RESULT)
@@ -115,7 +115,7 @@ async def test_status_u_keeps_the_value_and_a_correction_with_another_time_is_a_
 
     await town.ingest(oru(("K", 4.4, "C"), hour=14, drawn="202603011000"))
 
-    assert await town.search(RESULT) == ["K 4.1", "K 4.4", "gap"]
+    assert await town.search(RESULT) == ["K 4.1", "K 4.4"]
 
 
 @pytest.mark.parametrize(("number", "statuses"), [(b"L77", ["final"]), (b"L78", ["final", "registered"])])

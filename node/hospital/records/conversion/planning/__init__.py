@@ -6,6 +6,7 @@
   that for lists, medication orders, addenda and partial reports.
 * ``visits`` and ``cancelled_orders`` pass a cancellation on. ``replacements`` and ``superseded`` handle replaced
   documents. ``twins`` lets a copy follow the record that it repeats.
+* ``other_times`` and ``repeated_messages`` mark the results that may no longer stand.
 * ``consequences`` plans what follows from the statement that counts, and ``restating`` adds what other originals say.
 * ``deliveries`` builds the FHIR record. ``excerpts`` and ``fhir_allergies`` decide on excerpts and redacted copies.
 """

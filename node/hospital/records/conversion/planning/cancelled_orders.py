@@ -18,7 +18,7 @@ from node.formats.conversion.originals import encode_resource
 from node.hospital.records.conversion.plan import digest_sender
 from node.hospital.records.conversion.planning.workspace import LAB_ORDER_HISTORY, PlanningWorkspace, add_statement
 from node.hospital.records.store.derivation_rules import SourceFactStatement
-from node.hospital.records.store.derivation_table import ClinicalFactHistory, read_row_unless_damaged
+from node.hospital.records.store.derivation_table import ClinicalFactHistory, DerivationTable, read_row_unless_damaged
 
 # The ``event`` of a message with results. A cancellation's is "report" for X in OBR-25, which cancels all results, or
 # "order" if only its ORC says so, which cancels only preliminary ones. A *specimen* is a collection time.
@@ -65,6 +65,13 @@ def mark_cancelled_results(
                 if cancellation.event == "report" or _is_preliminary(workspace, fact, names[fact]):
                     workspace.revised[fact] = mark_result_cancelled(workspace.revised.get(fact, fact.resource))
                     workspace.cancelled_results[fact] = (cancellation, order)
+
+
+def find_order_events(table: DerivationTable, order: LabOrder, sender: str) -> list[SourceFactStatement]:
+    """Return the stored results and cancellations of an order's specimen; none unless it was ever cancelled."""
+    history = read_row_unless_damaged(table.find_history, _name_history(order, sender))
+    events = (each for each in history.statements if each.is_current) if history else ()
+    return [each for each in events if find_fitting_specimens(each.specimen, {order.specimen})]
 
 
 def _is_preliminary(workspace: PlanningWorkspace, fact: ClinicalFact, name: str) -> bool:

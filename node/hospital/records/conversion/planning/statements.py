@@ -50,7 +50,8 @@ def enter_conversion(
             workspace.stays.setdefault(fact.key[1], set()).add(history.name)
         delivery = build_delivery(workspace, conversion, fact, names)
         # Only a new fact can conflict with a stored one. An earlier gap of this kind is checked again.
-        if not workspace.chart.named(names[fact]) or workspace.earlier_gaps & {_OTHER_TIME, OTHER_PRODUCT}:
+        may_conflict = not workspace.chart.named(names[fact]) or workspace.earlier_gaps & {_OTHER_TIME, OTHER_PRODUCT}
+        if may_conflict and names[fact] not in workspace.compared_by_time:
             conversion.gaps += _find_conflict(workspace, fact, delivery.facts, sender, taken)
         if fact.quotes:
             workspace.plan.converted.quoted.setdefault(history.name, []).extend(names[each] for each in fact.quotes)

@@ -44,7 +44,15 @@ ADDENDA_HISTORY = "Addenda/"
 VISIT_HISTORY = "Visit/"
 LAB_ORDER_HISTORY = "LabOrder/"
 UNRECORDED_HISTORY = "Unrecorded/"
-_EVENT_HISTORIES = (LIST_HISTORY, ADDENDA_HISTORY, VISIT_HISTORY, LAB_ORDER_HISTORY, UNRECORDED_HISTORY)
+OTHER_TIME_HISTORY = "OtherTime/"
+_EVENT_HISTORIES = (
+    LIST_HISTORY,
+    ADDENDA_HISTORY,
+    VISIT_HISTORY,
+    LAB_ORDER_HISTORY,
+    UNRECORDED_HISTORY,
+    OTHER_TIME_HISTORY,
+)
 
 
 def add_statement(history: ClinicalFactHistory, statement: SourceFactStatement) -> None:
@@ -115,6 +123,8 @@ class PlanningWorkspace:
         self.cancelled_results = dict[ClinicalFact, tuple[SourceFactStatement, LabOrder]]()
         self.order_changes = dict[ClinicalFact, SourceFactStatement]()
         self.statements = dict[ClinicalFact, SourceFactStatement]()
+        # The names of the results that ``other_times`` has compared with others.
+        self.compared_by_time = set[str]()
         # By version: the conversions of an original; none if it must not be quoted.
         self.quotable = dict[bytes, list[NamedConversion]]()
         # By visit number: the names of the Encounters that this original states.
