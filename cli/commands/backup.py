@@ -30,6 +30,7 @@ from click.core import ParameterSource
 from pyrage.x25519 import Identity
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.client.times import rfc3339_from_ms
 from caretrace.keys.keyfile import KeyFile
 from cli.backup_bucket import open_backup_bucket
 from cli.command import CommandGroup, CommandResult
@@ -53,6 +54,7 @@ from node.hospital.backup.backups import CreatedBackup, verify_decryption
 from node.hospital.backup.backups import create_backup as create_set
 from node.hospital.backup.backups import verify_backups as verify_sets
 from node.hospital.backup.encryption import create_backup_key, load_backup_key, parse_recipient
+from node.hospital.backup.journal.restore_point import RestorePoint
 from node.hospital.backup.ledger.bucket import download_archive
 from node.hospital.backup.ledger.segments import ARCHIVE_FOLDER
 from node.hospital.backup.ledger.status import read_archive_status
@@ -387,8 +389,8 @@ def verify_backup_folder(
 ) -> CommandResult:
     """Check a folder of backups completely, without the node, and list what is damaged or missing.
 
-    With --key, the command also decrypts the newest backup as a restored node would, with all keys and records, and the
-    archive of the ledger. Exit code 6 if anything is wrong.
+    With --key, the command also decrypts the newest backup and its journal as a restored node would, with all keys and
+    records, and the archive of the ledger. Exit code 6 if anything is wrong.
     """
     backups = BackupFolder(folder)
     newest = backups.newest()
@@ -410,9 +412,12 @@ def verify_backup_folder(
         fields["records"] = opened.records
         bad = bad | opened.bad
         identities += opened.archive_keys
+        fields |= restore_point_fields(opened.point)
+        words = f"A restore would have every write up to {opened.point.until}"
+        words += f", and no later one: {opened.point.gap}." if opened.point.gap else "."
         # ``vault`` names the bucket that has the large ciphertexts instead of the backup. It was not read.
         if opened.vault:
-            words = f"Only the keys of the records were checked where their ciphertext is in {opened.vault}."
+            words += f"\nOnly the keys of the records were checked where their ciphertext is in {opened.vault}."
     if bad.keys() & set(backups.blobs()):
         # A new backup compares only lengths, so it would not replace a damaged file.
         repair = (
@@ -425,6 +430,11 @@ def verify_backup_folder(
     sentence = f"Checked the backups in {folder}." + " No damage was found." * (not bad)
     report = build_damage_report(sentence, fields, bad, words, labels={"records": "decrypted"})
     return report.with_fields(ledger_advice=advice)
+
+
+def restore_point_fields(point: RestorePoint) -> dict[str, Any]:
+    """Return the output fields that say up to when backups have every write, and why later ones may be lost."""
+    return {"complete_until": rfc3339_from_ms(point.until_ms), "gap": point.gap or None}
 
 
 def _verify_ledger_archive(backups: BackupFolder, identities: Sequence[Identity]) -> tuple[int, dict[str, str], str]:

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from caretrace.answers.status import NodeCondition
 from node.conditions import report_condition
+from node.hospital.access_log.restore_time import write_restore_time
 from node.hospital.backup.journal.restore_point import read_restore_point, write_restore_point
 from node.hospital.backup.journal.spans import OLD_COPY_ADVICE
 from node.hospital.backup.journal.writer import Journal
@@ -99,6 +100,7 @@ async def _check_restore_point(node: NodeComponents, home: Home) -> None:
                     gap = f"the node could not reach its backups at {format_time_ms(min(marks))}, and went on"
                     checked = replace(checked, gap=gap)
                     log.error("this home lacks writes after %s: %s", format_time_ms(point.until_ms), gap)
+                    await in_thread(write_restore_time, home.access_log_folder, point.restored_ms)
                 if checked != point:
                     await in_thread(write_restore_point, home, checked)
                 point, heard = checked, answered

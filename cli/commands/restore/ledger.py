@@ -21,7 +21,7 @@ from cli.service import find_stored_passphrase
 from node.hospital.backup.backups import find_restored_set
 from node.hospital.backup.ledger.keys import load_archive_keys
 from node.hospital.backup.ledger.segments import ARCHIVE_FOLDER
-from node.hospital.backup.sets import BackupFolder
+from node.hospital.backup.sets import BackupFolder, backup_set_start_time, read_backup_status
 from node.settings.home import Home, load_config
 from node.settings.membership import load_genesis
 from storage.files import are_votes_lost
@@ -62,7 +62,9 @@ def require_home_of_set(backups: BackupFolder, name: str, home: Home, *, takes_o
         detail = f"{home.path} exists, and is not the home of these backups of {manifest.member}"
         raise CareTraceError("home.exists", detail, hint="choose another --home")
     restored = find_restored_set(home, config)
-    if restored is None or restored == name:
+    # A restored node that continues the journal makes backups itself.
+    has_made_it = (read_backup_status(home).made_ms or 0) >= backup_set_start_time(name).timestamp() * 1000
+    if restored is None or restored == name or has_made_it:
         return
     is_in_folder = restored in backups.names()
     if takes_only_blocks and not is_in_folder and name < restored:

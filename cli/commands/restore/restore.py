@@ -25,7 +25,7 @@ from caretrace.client.errors import usage_error
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.ids import IdKind
 from cli.command import CliCommand, CommandResult
-from cli.commands.backup import build_damage_report
+from cli.commands.backup import build_damage_report, restore_point_fields
 from cli.commands.restore.ownership import chown_home, find_service_owner, kept_for_service
 from cli.commands.vault.vault import SEND_AGAIN
 from cli.home import format_home_option, run_as_home_owner, running_pid
@@ -40,6 +40,7 @@ from node.hospital.access_log.restore_time import write_restore_time
 from node.hospital.backup.backups import RestoredHome, describe_missing_rows, describe_unrecovered_rows, restore_file
 from node.hospital.backup.backups import restore_home as restore_set
 from node.hospital.backup.encryption import load_backup_key
+from node.hospital.backup.journal.restore_point import RestorePoint, read_restore_point
 from node.hospital.backup.later_keys import take_later_keys
 from node.hospital.backup.lost_sets import find_lost_sets
 from node.hospital.backup.sets import (
@@ -51,17 +52,9 @@ from node.hospital.backup.sets import (
 )
 from node.settings.home import Home, load_config
 
-_UNLISTED_LOSSES = """\
-Enter these again before staff use the node:
-  local recalls: until then, their lots can be dispensed
-  who got which pack or implant, with --past: until then, recalls miss them
-  patients' names and MRNs, and the desk's decisions about them
-  opt-outs and protections: until then, these charts may be shared
-  withdrawals of records
-  names of staff, the hospital's contact, and texts of studies: see staff list
-  changes to settings: a sender or program that was removed has access again
-Also lost: labels of new containers, terms of sales, access log entries and reviews, \
-patients' messages and changes of e-mail addresses, and new keys of labels and of staff."""
+_FILL_GAP = """\
+Before staff use the node, enter its recalls, implants, opt-outs and changes of settings again:
+  docs/operating/repair.md, Fill a gap after a restore"""
 _LOST_RESTRICTIONS = """\
 A reopening also drops the restrictions after its block. Repeat yours before staff use the node:
   revocations of staff: until then, they can read again (practitioner revoke)
@@ -118,12 +111,12 @@ def restore_from_backup(
     force: bool,
     passphrases: CliPassphraseSource,
 ) -> CommandResult:
-    """Restore a node's home from a backup.
+    """Restore a node's home from a backup and its journal.
 
     With --organisation-key, the command fetches the ledger from the other members, appoints new keys, fetches the
-    records that others have, and stops the node again. If it cannot, it says why, and names the next step. It refuses
-    while the original node runs. Without that key, it only restores the files. To test a backup, use
-    `backup verify --key`.
+    records that others have, stops the node again, and makes a backup. It says up to which second the node has every
+    write. If it cannot go on, it says why, and names the next step. It refuses while the original node runs. Without
+    that key, it only restores the files. To test a backup, use `backup verify --key`.
 
     If too few members are left, use --ledger, and then `members recover`. It verifies and executes every archived
     block, and writes a card with new keys. With --ledger-copy, it executes only the blocks after that copy, which it
@@ -178,7 +171,7 @@ def _describe_restored_home(backups: BackupFolder, chosen: str, restored: Restor
         "next": next_steps,
     }
     words = (
-        f"{_describe_unlisted_losses(chosen)}\n\n"
+        f"{_describe_point(place)}\n\n"
         "This copy must not run beside the original node, and cannot vote until it has new keys. "
         "To finish, run this command again with --organisation-key. "
         "Or start the node, appoint the keys, and restart it:\n"
@@ -190,13 +183,23 @@ def _describe_restored_home(backups: BackupFolder, chosen: str, restored: Restor
         vault = shlex.quote(str(backups.folder / "vault"))
         mend = f"caretrace vault verify --backup {vault} {format_home_option(place.path)}"
         words += f"\nThen look for the missing records in the ciphertext of older backups: {mend}"
-    return build_damage_report("The home is restored.", fields, missing | restored.missing_files, words)
+    report = build_damage_report("The home is restored.", fields, missing | restored.missing_files, words)
+    return report.with_fields(**restore_point_fields(restored.point))
 
 
-def _describe_unlisted_losses(backup: str) -> str:
-    """Name the kinds of changes that no other member has, and whose loss the node therefore cannot notice."""
-    since = backup_set_start_time(backup)
-    return f"The backup is from {since:%Y-%m-%d %H:%M} UTC. The node cannot list later changes.\n{_UNLISTED_LOSSES}"
+def _describe_point(home: Home) -> str:
+    """Say up to when a home has every write. Only a gap needs manual work."""
+    point = _point_of(home)
+    has = f"It has every write up to {point.until}."
+    if point.gap:
+        return f"{has}\nTHERE IS A GAP after that: {point.gap}.\n{_FILL_GAP}"
+    if point.is_confirmed:
+        return f"{has} Nothing that it has acknowledged is lost."
+    return f"{has} The node will ask the other members whether it had later ones."
+
+
+def _point_of(home: Home) -> RestorePoint:
+    return read_restore_point(home) or RestorePoint(0, "an earlier release has restored this home")
 
 
 def _start_command(home: Home) -> str:
@@ -216,7 +219,8 @@ def _restore_home(
         print_status(f"note: the node's keys have changed since that backup, and come from {newer}")
     # The marker stays until the node has checked all its records.
     write_private(restore_marker_file(home), f"{name}\n".encode(), replace=True)
-    write_restore_time(home.access_log_folder, int(time.time() * 1000))
+    if restored.point.gap:
+        write_restore_time(home.access_log_folder, restored.point.restored_ms)
     write_restored_status(home, backups.ledger_height(name))
     return restored
 
@@ -263,7 +267,7 @@ def _restore_with_ledger(
     if card:
         steps = f"{_LOST_RESTRICTIONS}\n\n{steps}"
     if begun:
-        steps = f"{_describe_unlisted_losses(begun.backup)}\n\n{steps}"
+        steps = f"{_describe_point(home)}\n\n{steps}"
     return build_damage_report(sentence, fields, missing | rebuilt.bad, steps)
 
 
@@ -302,7 +306,7 @@ def _recover(
     )
     start = _start_command(home)
     fields = {"backup": begun.backup, "member": member, "home": str(home.path), "ciphertexts": begun.ciphertexts}
-    lines = [_describe_unlisted_losses(begun.backup), f"The node is stopped. Start it: {start}"]
+    lines = [_describe_point(home), f"The node is stopped. Start it: {start}"]
     next_steps = {"start": start}
     if not_voting:
         next_steps["rekey"] = f"caretrace members rekey --key {shlex.quote(str(cold))} {format_home_option(home.path)}"
@@ -317,7 +321,7 @@ def _recover(
         fields | {"fetched": len(fetched), "next": next_steps},
         lost,
         words,
-    )
+    ).with_fields(**restore_point_fields(_point_of(home)))
 
 
 def _may_lack_log_entries(name: str, backup: str) -> bool:

@@ -8,7 +8,7 @@ import click
 
 from caretrace.keys.keyfile import KeyFile, load_key_file
 from cli.command import CliCommand, CommandResult
-from cli.commands.backup import build_damage_report
+from cli.commands.backup import build_damage_report, restore_point_fields
 from cli.home import run_as_home_owner
 from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase_option
 from cli.passphrases import CliPassphraseSource
@@ -84,7 +84,8 @@ def take_over_member_backup(
             progress=progress.tell,
         )
     vote = f"caretrace members propose succeed {adopted.member} {config.name} --key {config.name}-organisation.key"
-    words = f"Restart the node, unless you have done so since an earlier adoption from {adopted.member}.\n"
+    words = f"It has every write of {adopted.member} up to {adopted.point.until}.\n"
+    words += f"Restart the node, unless you have done so since an earlier adoption from {adopted.member}.\n"
     words += f"It imports the backup once the members have accepted. If it is not proposed yet: {vote}\n"
     words += "After the vote, check it: caretrace vault verify"
     missing = dict(adopted.missing)
@@ -92,7 +93,9 @@ def take_over_member_backup(
         missing["all ciphertext"] = f"it is in {adopted.bucket}, not in the backup"
         words += "\nCopy the objects of that bucket to a folder, and add to the check: --backup FOLDER"
     fields = {"backup": chosen, "member": adopted.member, "successor": config.name, "ciphertexts": adopted.blobs}
-    return build_damage_report(f"The backup of {adopted.member} waits for the node.", fields, missing, words)
+    return build_damage_report(
+        f"The backup of {adopted.member} waits for the node.", fields, missing, words
+    ).with_fields(**restore_point_fields(adopted.point))
 
 
 def _vault_of(home: Home, config: Config) -> Vault:

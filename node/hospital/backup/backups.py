@@ -24,10 +24,10 @@ import errno
 import os
 import re
 import shutil
-from collections.abc import Callable, Collection, Container, Sequence
+from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from contextlib import closing, nullcontext
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import UTC, datetime
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -55,9 +55,10 @@ from node.hospital.backup.archive import (
 )
 from node.hospital.backup.damage import find_damage_in_recent_files, find_unreadable_sets, is_file_intact
 from node.hospital.backup.encryption import encrypt_to_file
+from node.hospital.backup.journal.destination import JOURNAL_FOLDER
 from node.hospital.backup.journal.replay import ReplayTarget, continue_chain, newest_settings, replay_journal
 from node.hospital.backup.journal.restore_point import RestorePoint, write_restore_point
-from node.hospital.backup.journal.spans import expire_journal, saving_span
+from node.hospital.backup.journal.spans import expire_journal, find_journal_damage, saving_span
 from node.hospital.backup.journal.spool import remove_spool
 from node.hospital.backup.ledger.keys import load_archive_keys
 from node.hospital.backup.retention import expired_backup_sets, sets_to_thin_out
@@ -464,6 +465,7 @@ class DecryptionReport:
     records: int
     bad: dict[str, str]
     archive_keys: Sequence[x25519.Identity]
+    point: RestorePoint
 
 
 def verify_backups(backups: BackupFolder, progress: Progress) -> BackupVerificationReport:
@@ -489,6 +491,8 @@ def verify_backups(backups: BackupFolder, progress: Progress) -> BackupVerificat
         for entry, why in backups.missing_files(readable[-1]).items():
             bad[archive_name_to_home_path(entry)] = f"the newest backup lacks it, because {why}"
         bad |= describe_missing_rows(backups, readable[-1], _BEFORE_LOSS)
+        if damage := find_journal_damage(backups, readable[-1]):
+            bad[JOURNAL_FOLDER] = f"{damage}, so a restore would lack later writes; make a new backup"
     for count, (name, size_bytes) in enumerate(sizes.items(), 1):
         blob = bytes.fromhex(name)
         try:
@@ -503,7 +507,7 @@ def verify_backups(backups: BackupFolder, progress: Progress) -> BackupVerificat
 def verify_decryption(
     backups: BackupFolder, name: str, identities: Sequence[x25519.Identity], open_keys: OpenKeys, progress: Progress
 ) -> DecryptionReport:
-    """Decrypt every record of a set, without a node. Its store is unpacked into a temporary folder.
+    """Decrypt every record of a set and its journal, without a node. They are unpacked into a temporary folder.
 
     Raises:
         BackupError: the archive cannot be decrypted, or contains something else.
@@ -513,13 +517,14 @@ def verify_decryption(
         home = Home(Path(scratch))
         bad: dict[str, str] = {}
         unpack_backup_set_with_fallback(backups, name, identities, lambda _: home.path.joinpath, bad)
-        files = [load_key_file(path) for path in (home.key_file, *home.retired_key_files)]
-        secrets = open_keys(files)
         content = backups.load(name)
         place = StorePaths.unpacked_in(home.path)
         bad |= {path.name: why for path in home.path.glob("*/*.db") if (why := find_corruption(path))}
         if content.store:
             bad |= restore_store(backups, content.store, identities, place)
+        point, later = _replay_unpacked(backups, name, identities, home)
+        files = [load_key_file(path) for path in (home.key_file, *home.retired_key_files)]
+        secrets = open_keys(files)
         with closing(CustodyStore(place)) as store:
             data_keys = DataKeyStore(store, files[0].public["encryption"], secrets)
             records = {*data_keys.records()} - data_keys.half_erased()
@@ -527,12 +532,32 @@ def verify_decryption(
             for count, record in enumerate(records, 1):
                 try:
                     data_key = data_keys.get(record)
-                    if not content.vault or vault.is_row(data_key.blob):
+                    if data_key.blob.hex() in later:
+                        _decrypt_record(_vault_of_journal(home), data_key)
+                    elif not content.vault or vault.is_row(data_key.blob):
                         _decrypt_record(vault, data_key)
                 except (BlobError, VaultError) as error:
                     bad[IdKind.RECORD.id(record)] = str(error)
                 progress(count, len(records))
-        return DecryptionReport(content.vault, len(records), bad, load_archive_keys(home))
+        return DecryptionReport(content.vault, len(records), bad, load_archive_keys(home), point)
+
+
+def _replay_unpacked(
+    backups: BackupFolder, name: str, identities: Sequence[x25519.Identity], home: Home
+) -> tuple[RestorePoint, dict[str, int]]:
+    """Apply the journal to a set that was unpacked to be read. Also return the lengths of its large ciphertexts."""
+    move_restored_access_log(home.key_file.parent, home.access_log_folder)
+    move_restored_files(home.key_file.parent, *home.databases)
+    roots = {root: home.path / root for root in ("datakeys", "trade", "vault")} | {"home": home.path}
+    make_folder(roots["vault"])
+    target = ReplayTarget(home, roots, StorePaths.unpacked_in(home.path))
+    point = replay_journal(backups, name, identities, target).point
+    names = BlobFolder(PrivateFolder.open_read_only(roots["vault"])).names()
+    return point, {each: _vault_of_journal(home).size_bytes(bytes.fromhex(each)) for each in names}
+
+
+def _vault_of_journal(home: Home) -> Vault:
+    return Vault(BlobFolder(PrivateFolder.open_read_only(home.path / "vault")))
 
 
 def _decrypt_record(vault: Vault, data_key: DataKey) -> None:
@@ -598,7 +623,7 @@ def restore_home(
     place = StorePaths.of(home, config)
     if isinstance(config.vault, str):
         # The node's migration then makes rows of the small ones, and moves the others into subfolders.
-        missing = _fill_vault(Vault(PrivateFolder(home.resolve(config.vault))), backups.vault, content, progress)
+        missing = _fill_vault(Vault(PrivateFolder(home.resolve(config.vault))), backups.vault, content.blobs, progress)
     if content.store:
         rows = describe_missing_rows(backups, name)
         lost = restore_store(backups, content.store, identities, place, rows, keeps_damaged=True)
@@ -726,17 +751,17 @@ def _is_empty(path: Path) -> bool:
     return path.is_dir() and all(each.name == "lost+found" or _is_empty(each) for each in path.iterdir())
 
 
-def _fill_vault(vault: Vault, source: Vault, content: BackupSetManifest, progress: Progress) -> dict[str, str]:
+def _fill_vault(vault: Vault, source: Vault, blobs: Mapping[str, int], progress: Progress) -> dict[str, str]:
     """Copy missing ciphertext of a set; returns what the backup lacks or has only damaged."""
     missing = {}
-    for count, (name, size_bytes) in enumerate(content.blobs.items(), 1):
+    for count, (name, size_bytes) in enumerate(blobs.items(), 1):
         blob = bytes.fromhex(name)
         try:
             if vault.find_size_bytes(blob) != size_bytes:
                 vault.copy_from(source, blob, size_bytes)
         except (BlobNotFoundError, BlobDamagedError) as error:
             missing[name] = str(error)
-        progress(count, len(content.blobs))
+        progress(count, len(blobs))
     return missing
 
 
@@ -752,6 +777,7 @@ class AdoptedPredecessorBackup(NamedTuple):
     blobs: int
     missing: dict[str, str]
     bucket: str
+    point: RestorePoint
 
 
 def adopt_predecessor_backup(
@@ -780,7 +806,6 @@ def adopt_predecessor_backup(
     if content.member == own_name:
         detail = f"{backups.folder} has the backups of {own_name} itself: use caretrace restore or vault verify"
         raise BackupError("backup.other_home", detail)
-    target = home.adopted_folder / f"{content.member}.{name}"
     unpacked = Home(home.adopted_folder / f".{content.member}")
 
     def place_of(config: Config) -> PathOf:
@@ -794,24 +819,32 @@ def adopt_predecessor_backup(
     try:
         missing: dict[str, str] = {}
         unpack_backup_set_with_fallback(backups, name, identities, place_of, missing)
+        if content.store:
+            rows = describe_missing_rows(backups, name, _BEFORE_ADOPTION)
+            missing |= restore_store(backups, content.store, identities, StorePaths.unpacked_in(unpacked.path), rows)
+        point, later = _replay_unpacked(backups, name, identities, unpacked)
         files = [load_key_file(path) for path in (unpacked.key_file, *unpacked.retired_key_files)]
         secrets = open_keys(files)
         # The old node's signing keys must not stay on this machine.
         for path in unpacked.key_file.parent.glob("*.key"):
             path.unlink()
-        lost = _fill_vault(vault, backups.vault, content, progress)
-        if content.store:
-            rows = describe_missing_rows(backups, name, _BEFORE_ADOPTION)
-            missing |= restore_store(backups, content.store, identities, StorePaths.unpacked_in(unpacked.path), rows)
+        lost = _fill_vault(vault, backups.vault, content.blobs, progress)
+        missing |= _fill_vault(vault, _vault_of_journal(unpacked), later, progress)
+        shutil.rmtree(unpacked.path / "vault")
         for secret in secrets:
             if not (path := home.retired_key_file(public_key("encryption", secret))).exists():
                 create_key_file(path, "retired", {"encryption": secret}, own_passphrase)
-        TombstoneFile(home.path).add(content.member, TombstoneFile(backups.folder).of(content.member))
+        for folder in (backups.folder, unpacked.path):
+            TombstoneFile(home.path).add(content.member, TombstoneFile(folder).of(content.member))
         write_private(unpacked.path / OLD_KEY_FILE, files[0].public["encryption"], replace=True)
         # One sync for everything: a backup may have a file for each of a million records.
         os.sync()
+        # With more of the journal, the same set is a newer backup.
+        until = datetime.fromtimestamp(point.until_ms // 1000, UTC).strftime(TIME_FORMAT)
+        target = home.adopted_folder / f"{content.member}.{max(name, until)}"
         if not target.exists():
             unpacked.path.rename(target)
     finally:
         shutil.rmtree(unpacked.path, ignore_errors=True)
-    return AdoptedPredecessorBackup(content.member, content.ciphertexts - len(lost), missing | lost, content.vault)
+    blobs = content.ciphertexts - len(lost)
+    return AdoptedPredecessorBackup(content.member, blobs, missing | lost, content.vault, point)

@@ -1,4 +1,4 @@
-"""Gives a home that comes from an older set the newest keys that the backups have.
+"""Gives a home that comes from an older set the newest keys that the backups and their journal have.
 
 The members accept only a node's current keys, and it recognises them only by theirs. Both may have changed since that
 set. The later files also have the set's encryption key, as a retired one.
@@ -14,7 +14,9 @@ from pyrage import x25519
 
 from caretrace.keys.keyfile import load_key_file
 from node.hospital.backup.archive import unpack_backup_set
+from node.hospital.backup.journal.replay import ReplayTarget, replay_journal
 from node.hospital.backup.sets import BackupError, BackupFolder
+from node.hospital.vault.store_files import StorePaths
 from node.settings.home import Home, load_config
 from storage.files import mark_votes_lost, rename_durably, why_votes_are_lost
 
@@ -28,6 +30,9 @@ def take_later_keys(backups: BackupFolder, name: str, identities: Sequence[x2551
             for pattern in ("keys/*.key", "keys/*.json", "card.json"):
                 unpack_backup_set(backups, newer, identities, lambda _: Path(scratch).joinpath, only=pattern)
             if later.key_file.exists():
+                # Without the other roots, this leaves out the store and the records.
+                target = ReplayTarget(later, {"home": later.path}, StorePaths.unpacked_in(later.path))
+                replay_journal(backups, newer, identities, target)
                 return newer if _install(later, home) else ""
     return ""
 

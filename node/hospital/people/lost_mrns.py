@@ -114,6 +114,7 @@ class ChartsMissingMrnScanner(SingleJobWorker):
     Attributes:
         backup_ms: the time of the backup that this home was just restored from; 0 if it was not.
         after_restore: further repairs that need the whole ledger. After an interruption they run again.
+        is_whole: tells whether the restore has lost nothing; None until the members have said so. This blocks.
     """
 
     name = "lost_mrns"
@@ -126,17 +127,18 @@ class ChartsMissingMrnScanner(SingleJobWorker):
         self._store = store
         self._count = 0
         self.backup_ms = 0
+        self.is_whole: Callable[[], bool | None] = lambda: False
         self.after_restore: list[Callable[[], Awaitable[None]]] = []
 
     @override
     async def do(self) -> bool:
         """Scan the ledger if that is due, and count the patients."""
         if backup_ms := await in_thread(self._store.begin_scan, self.backup_ms):
-            if not self._context.is_current():
+            if not self._context.is_current() or (is_whole := await in_thread(self.is_whole, reads_only=True)) is None:
                 return False
             for repair in self.after_restore:
                 await repair()
-            await in_thread(self._store.finish_scan, self._find_patients(backup_ms))
+            await in_thread(self._store.finish_scan, iter(()) if is_whole else self._find_patients(backup_ms))
         self._count = len(await in_thread(self._store.patients, reads_only=True))
         return True
 

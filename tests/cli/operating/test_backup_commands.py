@@ -98,8 +98,7 @@ def test_a_home_is_backed_up_verified_and_restored_by_three_commands(place: Path
     assert wrong == (1, "passphrase.wrong")
     assert restored.returncode == 0
     assert "members rekey --home other" in restored.stdout
-    assert "local recalls" in restored.stdout
-    assert "names of staff" in restored.stdout
+    assert "THERE IS A GAP" in restored.stdout
     assert read_restore_time(place / "other" / "own_log")
     assert (place / "other" / "config.toml").read_bytes() == (place / "north" / "config.toml").read_bytes()
 

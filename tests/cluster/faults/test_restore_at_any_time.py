@@ -36,15 +36,12 @@ def test_a_node_that_cannot_get_new_keys_yet_serves_and_is_restored_again(tmp_pa
             until(lambda: network.status("north")["quorum"]["have"] >= 3 and network.is_level("south", "east"))
             return done
 
-        def sets():
-            return len(network.ask("backup", "list", str(backups))["backups"])
-
         first = lose_and_restore("--set", older)
+        until(lambda: all(each["code"] != "journal_behind" for each in network.status("north")["conditions"]))
         records.append(network.add_record())
-        before = sets()
-        until(lambda: sets() > before, every_s=2)
         second = lose_and_restore()
 
+        assert ("not the newest" in first["gap"], second["gap"]) == (True, None)
         assert "members rekey" in first["next"]["rekey"] == second["next"]["rekey"]
         assert "vote again, from" in network.status("north")["why_not"][0]
         for record in records:

@@ -1,5 +1,6 @@
 """Up to which time a restored home has every write. ``restore`` saves it, and the node checks it with the members."""
 
+from datetime import UTC, datetime
 from pathlib import Path
 
 import msgspec
@@ -27,6 +28,11 @@ class RestorePoint(msgspec.Struct, frozen=True):
     def is_whole(self) -> bool:
         """Whether no acknowledged write is lost."""
         return self.is_confirmed and not self.gap
+
+    @property
+    def until(self) -> str:
+        """The second up to which it has every write, for people."""
+        return f"{datetime.fromtimestamp(self.until_ms // 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
 def read_restore_point(home: Home) -> RestorePoint | None:

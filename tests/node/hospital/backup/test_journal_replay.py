@@ -12,19 +12,25 @@ from time import time_ns
 
 import pytest
 
-from node.hospital.backup.backups import RestoredHome
+from caretrace.keys.keyfile import create_key_file, load_key_file, new_secrets
+from node.hospital.backup.backups import RestoredHome, adopt_predecessor_backup, verify_decryption
 from node.hospital.backup.journal import sender, spans, spool, writer
 from node.hospital.backup.journal.entries import Chain, Entry, decode_file, encode_file, load_chain
 from node.hospital.backup.journal.writer import Journal
+from node.hospital.backup.later_keys import take_later_keys
 from node.hospital.backup.sets import BackupError
 from node.hospital.vault import store as custody
-from node.hospital.vault.folder import PrivateFolder
+from node.hospital.vault.folder import BlobFolder, PrivateFolder
 from node.hospital.vault.line_files import rewrite_lines
+from node.hospital.vault.store import CustodyStore
+from node.hospital.vault.store_files import StorePaths
 from node.hospital.vault.tombstones import TombstoneFile
+from node.hospital.vault.vault import Vault
 from node.runtime.journal import running_journal
 from node.settings.home import Home, load_config
 from storage import journal as hooks
 from storage import recorded_sqlite
+from storage.files import are_votes_lost
 from storage.sqlite import FileSchema, compact
 from tests.support.backup_home import CONTENT, Hospital
 from tests.support.home_contents import differences
@@ -433,3 +439,62 @@ def test_the_memory_of_a_replay_does_not_grow_with_the_journal(north: North) -> 
 
     assert len(rows_in(home)) > 200
     assert peak_bytes < 10_000_000
+
+
+def open_keys(files):
+    return [each.open_secrets(None)["encryption"] for each in files]
+
+
+def ignored(*_):
+    pass
+
+
+def test_a_check_decrypts_the_records_of_the_journal_and_names_its_damage(north):
+    with north.running():
+        north.add(b"3" * 32, CONTENT)
+
+    checked = verify_decryption(north.backups, north.backups.newest(), [north.identity], open_keys, ignored)
+
+    assert (checked.records, checked.bad, checked.point.gap, north.bad()) == (3, {}, "", {})
+    north.files()[-1].write_bytes(b"damaged")
+    assert north.files()[-1].name in north.bad()["journal"]
+
+
+def test_an_adoption_takes_the_records_of_the_journal(north, tmp_path):
+    with north.running():
+        north.add(b"3" * 32, CONTENT)
+    east = Home(tmp_path / "east")
+    east.key_file.parent.mkdir(parents=True)
+    files = BlobFolder(PrivateFolder(tmp_path / "east-vault"))
+    newest = north.backups.newest()
+
+    adopted = adopt_predecessor_backup(
+        north.backups,
+        newest,
+        [north.identity],
+        home=east,
+        chain_id=bytes.fromhex(north.backups.load(newest).chain_id),
+        own_name="east",
+        own_passphrase=None,
+        vault=Vault(files),
+        open_keys=open_keys,
+        progress=ignored,
+    )
+
+    (waiting,) = east.adopted_folder.iterdir()
+    with closing(CustodyStore(StorePaths.unpacked_in(waiting))) as store:
+        assert store.get((b"3" * 32).hex())
+    assert (adopted.missing, len(files.names()), [*waiting.glob("keys/*.key")]) == ({}, 3, [])
+
+
+def test_an_older_set_gets_the_keys_that_only_the_journal_has_and_does_not_vote_with_them(north):
+    with north.running():
+        older = north.backups.newest()
+        north.back_up_later()
+        north.home.key_file.unlink()
+        keys = create_key_file(north.home.key_file, "node", new_secrets("node"), None).public
+    _, home = north.restored(older)
+
+    assert take_later_keys(north.backups, older, [north.identity], home) == north.backups.newest()
+    assert load_key_file(home.key_file).public == keys
+    assert are_votes_lost(home.path / "data", keys["node"])
