@@ -80,6 +80,7 @@ from cli.layout import format_fields, format_table, printable, short_id
 from cli.lookup import fetch_hospital_names
 from cli.options import (
     INPUT,
+    encoding_option,
     current_os_user_name,
     decided_by_option,
     hospital_name,
@@ -329,6 +330,7 @@ def at_current_id(record: str, command: Callable[[str], CommandResult]) -> Comma
     multiple=True,
     help="A sensitivity that was guessed wrongly, or genetics. Without FILE the content stays the same.",
 )
+@encoding_option
 @decided_by_option
 @with_transaction_session
 def amend_record(
@@ -340,6 +342,7 @@ def amend_record(
     sensitivities: tuple[str, ...],
     days: tuple[str, str] | None,
     denied: tuple[str, ...],
+    encoding: str,
     by: str,
 ) -> CommandResult:
     """Correct a record with a new file. Both versions stay, and readers of the old one are informed.
@@ -349,7 +352,8 @@ def amend_record(
     Then the node's log shows who decided it. Consents and exclusions for the record also apply to the correction. The
     patient's trail shows it, and whether labels were removed.
     """
-    # Imported late: only this command needs it.
+    # Imported late: only this command needs them.
+    from cli.commands.record.encodings import file_to_store
     from node.formats.analysis.classification import UNDATED
 
     record = find_record_in_chart(session, record_id, patient)
@@ -360,7 +364,7 @@ def amend_record(
             raise usage_error("name the corrected file", "FILE, or --not-about CODE alone")
         deposited, _ = call_operation(session, REFILE, Refiling(record, not_about=topics, by=by))
     else:
-        with path.open("rb") as file:
+        with file_to_store(path, encoding, path.name).open("rb") as file:
             deposited = upload_correction(
                 session,
                 record,

@@ -53,3 +53,13 @@ def test_a_letter_is_stored_in_utf8_and_other_files_as_they_are(network):
 
     assert (refused.exit_code, "--encoding" in refused.stderr) == (2, True)
     assert sorted(all_text(network)) == ["%PDF-1.4 \ufffd", VENOM]
+
+
+def test_a_correction_takes_the_same_option(network):
+    (letter := network.folder / "letter.txt").write_text("Jad osy")
+    record = network.ask("record", "add", str(letter), *NORTH)["record"]
+    letter.write_bytes(VENOM.encode("cp1250"))
+
+    network.ask("record", "amend", record, str(letter), "--encoding", "windows-1250", "--node", "north")
+
+    assert VENOM in all_text(network)

@@ -22,7 +22,7 @@ from node.servers.gateway.token_socket import TokenSocketClient
 from node.settings.config import LogSourceSettings
 from testnet.openid_provider import OpenIdProvider
 from tests.support.api_server import services_of, until
-from tests.support.ehr_events import MRN, dicom_message, openemr_message
+from tests.support.ehr_events import MRN, TIME, dicom_message, openemr_message
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.patience import PATIENCE_S
 from tests.support.sso_hospital import letting_logins_in
@@ -123,6 +123,21 @@ async def test_atna_messages_of_known_clients_are_stored_also_after_an_outage(
         ["printer.example"],
         [("emr", 1)],
     )
+
+
+async def test_a_message_in_a_code_page_that_nobody_states_loses_letters_but_not_its_access(
+    nodes: dict[str, MemberNode], chain: LiveChain, provider: OpenIdProvider, emr: Path, spool: AtnaSpool
+) -> None:
+    north = nodes["north"]
+    folder = north.folder
+    services = services_of(north, chain, log_sources={"emr": LogSourceSettings(client="emr.example", system=MRN)})
+    message = dicom_message("7").decode().replace("\ufeff", "").replace(TIME, EARLIER).encode("cp1252")
+
+    async with letting_logins_in(services, provider, folder), listening(folder, spool, [emr]) as send:
+        await send(framed(message), emr)
+        await until(lambda: north.access_log.entries_of([f"{MRN}|7"]).lines)
+
+    assert [each.line.name for each in north.access_log.entries_of([f"{MRN}|7"]).lines] == ["J\ufffdrg M\ufffdller"]
 
 
 # --- Stopping, and gaps -----------------------------------------------------------------------------------------------
