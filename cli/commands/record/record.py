@@ -80,9 +80,9 @@ from cli.layout import format_fields, format_table, printable, short_id
 from cli.lookup import fetch_hospital_names
 from cli.options import (
     INPUT,
-    encoding_option,
     current_os_user_name,
     decided_by_option,
+    encoding_option,
     hospital_name,
     patient_signer_option,
     scoped_to_member,
