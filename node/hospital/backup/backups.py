@@ -633,7 +633,9 @@ def restore_home(
     records = len(_key_files(place) if place.keys.is_dir() else ()) + (content.store.records if content.store else 0)
     if isinstance(config.vault, str) and (count := records - content.ciphertexts) > 0:
         lost[f"{count} of {records} records"] = "there is a data key but no ciphertext"
+    keys_before = _count_data_keys(place)
     replayed = replay_journal(backups, name, identities, ReplayTarget.of(home, config))
+    blobs = content.ciphertexts - len(missing) + _count_data_keys(place) - keys_before
     settings = newest_settings(settings, replayed)
     continue_chain(home, config, replayed)
     write_restore_point(home, point := replace(replayed.point, restored_ms=time_ns() // 1_000_000))
@@ -644,7 +646,14 @@ def restore_home(
     # Last, so that a home with settings is complete.
     write_private(home.config_file, settings, replace=True)
     (home.path / _MARKER).unlink()
-    return RestoredHome(config.name, content.ciphertexts - len(missing), missing | lost, months, point)
+    return RestoredHome(config.name, blobs, missing | lost, months, point)
+
+
+def _count_data_keys(place: StorePaths) -> int:
+    if is_store_unused(place):
+        return 0
+    with closing(StoreFiles(place, writable=False)) as files:
+        return count_data_keys_and_blob_rows(files.reader)[0]
 
 
 def describe_missing_rows(backups: BackupFolder, name: str, advice: str = "") -> dict[str, str]:

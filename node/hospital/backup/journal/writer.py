@@ -42,7 +42,7 @@ class DueMark(NamedTuple):
     on_told: Callable[[], None]
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _OpenChain:
     chain: Chain
     spool: Spool
@@ -64,6 +64,8 @@ class Journal:
         self._recipients = [*map(parse_recipient, config.backup_to)] if config.backup_folder else []
         self._lock = RLock()
         self._open: _OpenChain | None = None
+        # The chain of each change that is being made.
+        self._under_way: list[_OpenChain | None] = []
         self._why_new = "the journal has just begun"
         self.unsaved_since_ms = wall_ms()
         # How often changes may have missed the destination, apart from the sender's falls.
@@ -85,9 +87,11 @@ class Journal:
 
     @property
     def chain_without_backup(self) -> str | None:
-        """The name of the chain, while it waits for its first backup."""
+        """The name of the chain, while it waits for its first backup. That must have all changes from before it."""
         current = self._open
-        return current.chain.name if current and not (current.sender.has_backup or self.is_old_copy) else None
+        if not current or current.sender.has_backup or self.is_old_copy or {*self._under_way.copy()} - {current}:
+            return None
+        return current.chain.name
 
     @property
     def is_old_copy(self) -> bool:
@@ -138,6 +142,7 @@ class Journal:
             number = self._add(current, change, sync=sync) if current else 0
             if current and number:
                 current.uncommitted.add(number)
+            self._under_way.append(current)
         try:
             yield partial(current.sender.wait_for, number) if current else lambda: None
         except BaseException:
@@ -147,9 +152,7 @@ class Journal:
         finally:
             if current:
                 current.uncommitted.discard(number)
-            if self._open not in (None, current):
-                # The first backup of the new chain may have missed this change.
-                self.begin_again(self._why_new)
+            self._under_way.remove(current)
 
     def _add(self, current: _OpenChain, change: journal.Change | Void | None, *, sync: bool) -> int:
         """Return the number of the new entry; 0 if the chain takes none."""
@@ -227,11 +230,10 @@ class Journal:
             current.spool.close()
 
     def _end_chain(self, why: str) -> None:
-        if self._open:
+        if self._open and self._open.sender.has_backup:
             log.warning("the journal must begin again with a backup: %s", why)
             self._breaks += 1
-            if self._open.sender.has_backup:
-                self.unsaved_since_ms = self._wall_ms()
+            self.unsaved_since_ms = self._wall_ms()
         self._why_new = why
         self._close_chain()
         # Removing works on a full disk too. Readiness names a home that is read-only.

@@ -1,5 +1,6 @@
 """A restore is the newest backup plus the journal. Real stores, files and backups, without a network."""
 
+import errno
 import os
 import shutil
 import sqlite3
@@ -33,6 +34,7 @@ from storage import recorded_sqlite
 from storage.files import are_votes_lost
 from storage.sqlite import FileSchema, compact
 from tests.support.backup_home import CONTENT, Hospital
+from tests.support.full_disk import refusing_writes
 from tests.support.home_contents import differences
 from tests.support.patience import until
 from tests.support.store_damage import store_in
@@ -202,6 +204,35 @@ def test_a_large_migration_begins_a_new_chain_and_leaves_a_mark(north: North, mo
     north.assert_restores_whole()
 
 
+def test_a_new_chain_asks_for_its_backup_only_after_the_changes_of_the_old_one(north: North) -> None:
+    with north.running() as journal:
+        with hooks.recording(north.home.path / "nothing", hooks.Removed):
+            journal.begin_again("a test")
+            assert journal.chain_without_backup is None
+        until(lambda: journal.chain_without_backup)
+
+
+def test_a_restore_that_was_interrupted_after_its_replay_can_be_repeated(
+    north: North, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    def interrupt() -> None:
+        raise KeyboardInterrupt
+
+    with north.running():
+        north.add(b"3" * 32, CONTENT)
+        with SCHEMA.transaction(north.events) as file:
+            file.execute("INSERT INTO keyless VALUES (1)")
+    home = Home(tmp_path / "new")
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "sync", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            north.restore(north.backups.newest(), home)
+
+    restored = north.restore(north.backups.newest(), home)
+
+    assert (restored.point.gap, restored.blobs, differences(north.home, home)) == ("", 3, {})
+
+
 def test_rows_of_an_attached_file_are_restored(north: North, tmp_path: Path) -> None:
     with SCHEMA.transaction(tmp_path / "other.db") as other:
         other.execute("INSERT INTO keyless VALUES (1)")
@@ -225,6 +256,17 @@ def test_writes_go_on_while_the_share_is_away_and_arrive_after_a_restart(north: 
     assert [*north.backups.folder.iterdir()] == []
     (tmp_path / "away").rename(north.backups.folder)
     with north.running() as journal:
+        until(lambda: journal.is_sending)
+
+    north.assert_restores_whole()
+
+
+def test_writes_go_on_while_the_share_is_full(north: North) -> None:
+    with north.running() as journal:
+        with refusing_writes(north.backups.folder, errno.ENOSPC):
+            north.store.change({"name-01": b"a"})
+
+            assert "No space left" in journal.problem
         until(lambda: journal.is_sending)
 
     north.assert_restores_whole()
