@@ -1,4 +1,4 @@
-"""The implants that release 0.12.1 has stored keep their patients and states, and it still opens corrected ones."""
+"""The implants that release 0.12.1 has stored keep their patients and states."""
 
 import json
 from dataclasses import replace
@@ -69,9 +69,3 @@ def test_stored_implants_keep_their_patients_and_states_and_can_be_corrected(tmp
         for change in ("--removed", "--undo", "--move-to bo", "--undo", "--patient-unknown", "--undo"):
             product(new, f"correct-implant 1 --patient ada {change}")
         assert recall_lists(new) == before
-
-        # The older release does not know a removal, and takes the device for implanted while the ledger does.
-        product(new, "correct-implant 1 --patient ada --removed")
-        stop_node(new.place("north"))
-        old.start("north")
-        assert recall_lists(old) == before

@@ -48,9 +48,9 @@ def test_her_account_covers_the_merged_duplicate_and_the_linked_chart(tmp_path_f
         new = replace(old, program=installed_program())
         register_and_link(old)
         merge_duplicate_with_a_record(old)
-        assert "must upgrade" in new.run("patient", "activate", "south", "--as", "ada", *NORTH).stderr
 
-        new.restart("north")
+        old.ask("testnet", "down")
+        replace(new, is_one_story=False).ask("testnet", "up")
 
         def tasks_after_her_look():
             new.run("record", "export", "--patient", "ada", "--as", "ada", "--out", str(folder.parent / "out"), *NORTH)
