@@ -92,7 +92,7 @@ def test_a_physician_lists_and_exports_both_charts(upgraded, tmp_path):
     assert (found["patient"], found["grade"]) == (charts["101"], "possible")
     for command in (("export", "--as", "ben", "--purpose", "TREAT", "--out", str(tmp_path)), ("list",)):
         done = town.ask("record", *command, "--patient", chart, *SOUTH)
-        assert (len(done["records"]), [each["cause"] for each in done["incomplete"]]) == (2, [])
+        assert (len(done["records"]), done.get("incomplete")) == (2, None)
 
 
 def test_a_restore_lists_the_patient_whose_mrn_it_has_lost(upgraded, tmp_path):
