@@ -148,11 +148,12 @@ def _find_contradiction(message: bytes, text: str, encoding: str) -> str:
 def _escape_pattern(message: bytes, name: str) -> bytes:
     """Return the pattern of an escape, between the characters that a message's header has chosen."""
     escape = next((re.escape(header[6:7]) for _, header in find_header_lines(message)), rb"\\")
-    return b"(?:%s(?:%s)%s)" % (escape, name.encode(), escape)
+    return b"%s(?:%s)%s" % (escape, name.encode(), escape)
 
 
 def _all_escaped_bytes(message: bytes, encoding: str) -> bytes:
-    runs = re.findall(_escape_pattern(message, HEXADECIMAL) + b"+", message)
+    one = _escape_pattern(message, HEXADECIMAL)
+    runs = re.findall(b"%s(?:%s)*" % (one, one), message)  # With a plain beginning, the search is much quicker.
     return b"".join(b" " + _escaped_bytes(each.decode("latin-1"), encoding) for each in runs)
 
 
