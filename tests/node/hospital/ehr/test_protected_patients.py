@@ -147,6 +147,25 @@ async def test_a_protection_and_its_end_outlast_the_disk(town, tmp_path, before,
     assert len(await found(town)) == files
 
 
+@pytest.mark.parametrize(("is_undone", "files"), [(False, 0), (True, 1)])
+async def test_what_a_survivor_inherits_outlasts_the_disk_and_so_does_its_end(town, tmp_path, is_undone, files):
+    retired = PID.replace("5007", "6000")
+    await send(town, "A08", retired, PROTECT)
+    shutil.copytree(town.north.folder, tmp_path / "backup")
+    await send(town, "A40", PID, "MRG|6000")
+    await town.north.patient_erasure.step()
+    if is_undone:
+        await send(town, "A37", PID, retired)
+        await town.north.patient_erasure.step()
+
+    town.north.folder = tmp_path / "backup"
+    start(town)
+    for follower in (town.north.patient_erasure.exchange, town.north.patient_erasure):
+        await follower.step()
+
+    assert len(await found(town)) == files
+
+
 async def test_a_patient_that_comes_by_the_gateway_brings_her_label_and_her_death(town):
     identifiers = [{"system": "urn:south", "value": "77"}, {"system": URI_SYSTEM, "value": encode_did(PIA.key)}]
     person = labelled(patient("p1", "77")) | {"identifier": identifiers, "deceasedDateTime": "2026-03-04"}
