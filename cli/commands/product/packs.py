@@ -172,16 +172,8 @@ def _read_barcode(session: Session, text: str) -> Barcode:
 
     Raises:
         CareTraceError: it is not the barcode of a pack, or a scanner setting has to be changed first.
-        Gs1Error: the same, from a node of an earlier release.
     """
-    try:
-        told, _ = call_operation(session, BARCODE, ScannedText(text))
-    except CareTraceError as error:
-        if error.code != "http.no_such_path":
-            raise
-        # A node of release 0.1.0 reads no barcodes: only what arrived unchanged can be read here.
-        named = read_carrier(text).get
-        return Barcode(gtin=named("01"), serial=named("21"), lot=named("10"), expiry=named("17"))
+    told, _ = call_operation(session, BARCODE, ScannedText(text))
     if told.detail:
         click.echo(printable(f"the barcode was read, but {told.detail}\n  try: {told.hint}"), err=True)
     return told

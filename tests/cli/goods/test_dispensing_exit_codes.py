@@ -3,7 +3,6 @@
 from calendar import monthrange
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -153,23 +152,6 @@ def test_a_scan_with_a_fault_is_read_and_the_fault_is_named(network: Operated) -
         network.refusal("product", "scan", "--udi", f"(01){GTIN}(10){LOT}", "--node", "south", exit_code=2)["code"]
         == "usage"
     )
-
-
-def test_a_node_of_an_earlier_release_is_asked_about_barcodes_too(
-    network: Operated, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    current = NodeClient.get
-
-    def earlier(node: NodeClient, path: str, *form: Any, **query: object) -> Any:
-        if path == "/v1/products/barcode":
-            raise CareTraceError("http.no_such_path", "Not Found")
-        return current(node, path, *form, **query)
-
-    monkeypatch.setattr(NodeClient, "get", earlier)
-    looked_up = ("product", "verify", "--node", "north", "--udi")
-
-    assert network.ask(*looked_up, f"(01){GTIN}(10){LOT}(21)0000")["verdict"] == "genuine"
-    assert network.refusal(*looked_up, f"(10){LOT}(21)0000", exit_code=2)["code"] == "usage"
 
 
 def test_a_mistyped_number_is_refused_with_what_to_do(network: Operated) -> None:
