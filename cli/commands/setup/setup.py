@@ -21,6 +21,7 @@ changes nothing.
 
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -29,7 +30,7 @@ import click
 import msgspec
 
 from caretrace.answers.checks import DiagnosticFinding
-from caretrace.answers.status import STORAGE_FAULTS
+from caretrace.answers.status import STORAGE_FAULTS, Status
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json
 from caretrace.hosts import is_loopback
@@ -316,7 +317,21 @@ def _start_node(run: SetupWizard, arguments: list[str]) -> list[DiagnosticFindin
             raise
         return [DiagnosticFinding("node", "bad", error.message, error.hint or "")]
     await_readiness(run.home, START_S)
+    if run.config.backup_folder and not run.first_config.backup_folder:
+        _await_first_backup(run)
     return []
+
+
+def _await_first_backup(run: SetupWizard) -> None:
+    """Wait for a while until the journal counts. If it does not by then, the checks say why."""
+    print_status("The node makes its first backup.")
+    node = session_for_home(run.home).node
+    deadline = time.monotonic() + START_S
+    with suppress(CareTraceError):
+        while time.monotonic() < deadline:
+            if all(each.code != "journal_behind" for each in node.get(STATUS.path(), Status).conditions or ()):
+                return
+            time.sleep(0.5)
 
 
 def _start_gateway(run: SetupWizard) -> list[DiagnosticFinding]:
