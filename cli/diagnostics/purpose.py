@@ -71,7 +71,7 @@ def _check_backup(home: Home, config: Config, session: Session) -> Iterator[Diag
     # Imported late: it loads the store.
     from node.hospital.backup.sets import read_backup_status
 
-    if any(each.kind == "backup_old" for each in fetch_current_status(session).duties or ()):
+    if any(each.kind in ("backup_old", "no_second_place") for each in fetch_current_status(session).duties or ()):
         return  # That alert is a finding already.
     if made_ms := read_backup_status(home).made_ms:
         yield DiagnosticFinding("backup", "good", f"the last backup is of {rfc3339_from_ms(made_ms)}")
