@@ -72,6 +72,10 @@ class ReceivedRequest(Struct, kw_only=True):
     record: Id | None
     category: str | None
     corrected_by: Id | None
+    # Other records of this hospital that still say what the patient wants corrected.
+    twins: list[Id] = []
+    # The request is agreed, and stays listed until these are corrected too, or kept on purpose.
+    awaits_twins: bool = False
     erasure: str | None
     # The holders that keep the record despite its erasure, because of a law.
     retained_by: list[str] = []

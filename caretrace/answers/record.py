@@ -49,6 +49,8 @@ class Record(Struct, kw_only=True):
     derived_from: Omittable[list[Id]] = UNSET
     related_documents: Omittable[list[Id]] = UNSET
     """The records that this one replaces or is replaced by. Only its custodian tells them, and not in lists."""
+    twins: Omittable[list[Id]] = UNSET
+    """Other records that state the same fact, and were not corrected with it. Only its custodian tells them."""
     transaction: Omittable[Hex | None] = UNSET
 
     @property
@@ -285,7 +287,7 @@ class FiledRecord(Struct, kw_only=True):
     is the record's stable id. ``candidates`` are the possible records if the match is ambiguous. ``status`` is the
     outcome of the transaction, if the request has waited for it. ``converts``: it is C-CDA or HL7 v2, and the node
     derives records from it once it is committed. ``duplicate_of``: it is stored, though that record has its content.
-    ``current_copies`` still have the content that was corrected or withdrawn. ``closed_copies`` had the same file as a
+    ``current_copies`` still say what was corrected or withdrawn. ``closed_copies`` had the same file as a
     misfiled record, and were closed with it.
     """
 

@@ -133,7 +133,7 @@ def describe_copies(filed: FiledRecord) -> list[str]:
         )
     if filed.current_copies:
         notices.append(
-            f"The chart still has the same content as {', '.join(filed.current_copies)}. "
+            f"The chart still says the same in {', '.join(filed.current_copies)}. "
             "Readers take that as valid: if it is wrong too, withdraw it."
         )
     return notices

@@ -57,12 +57,13 @@ class RequestsQuestion(msgspec.Struct, forbid_unknown_fields=True, kw_only=True)
 
 
 class NewAnswer(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """The answer to the request with this ``id``."""
+    """The answer to the request with this ``id``. With ``keep_twins``, an agreed correction waits for no twin."""
 
     patient: ShortText
     id: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{32}\Z")]
     outcome: Literal["agreed", "declined"]
     words: Annotated[str, msgspec.Meta(max_length=4000)]
+    keep_twins: bool = False
     by: ShortText = ""
 
 

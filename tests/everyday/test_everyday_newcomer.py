@@ -427,8 +427,8 @@ def test_a_correction_and_a_withdrawal_name_the_copies_that_still_count(shared, 
     library.records.withdraw(second)
     last = shared.ask("record", "withdraw", third, "--node", "north")
 
-    assert f"still has the same content as {second}, {third}" in amended.stderr
-    assert f"still has the same content as {third}" in caplog.text
+    assert f"still says the same in {second}, {third}" in amended.stderr
+    assert f"still says the same in {third}" in caplog.text
     assert "current_copies" not in last
 
 

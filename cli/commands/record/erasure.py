@@ -10,6 +10,8 @@ stay:
   The newest version goes first, because a result whose earlier version alone is erased gets a new version.
 * Its *originals* are the documents and messages that it was converted from. They have other facts too, so they are
   erased only if the patient says so.
+* Its *twins* state the same fact, such as a letter's copy of a result. They are closed to all but the patient, and
+  erased only if she says so.
 * *Related* documents replace this one, or are replaced by it. The patient is asked about them at a terminal.
 
 A node that is behind may lack a version. So the command has it confirm that it is up to date, and lists the versions
@@ -101,9 +103,17 @@ from cli.writing import submit_payload
 @click.option(
     "--with-originals", is_flag=True, help="Also erase the documents and messages that it was converted from."
 )
+@click.option("--with-twins", is_flag=True, help="Also erase the hospital's other records of the same fact.")
 @with_signing_session
 def erase_record(
-    session: Session, record_id: str, only: bool, who: str | None, yes: bool, forget: bool, with_originals: bool
+    session: Session,
+    record_id: str,
+    only: bool,
+    who: str | None,
+    yes: bool,
+    forget: bool,
+    with_originals: bool,
+    with_twins: bool,
 ) -> CommandResult:
     """Erase a record permanently: every hospital that has its key destroys the key, and signs that it did.
 
@@ -116,6 +126,7 @@ def erase_record(
 
     A record that was converted from a document or a message has originals that say the same. If they stay, their
     hospital serves them only to you. Erasing them also erases their other facts, unless another original has those.
+    The hospital's other records of the same fact, its twins, are served only to you too, and so are their originals.
     """
     record = resolve_id_prefix(session, IdKind.RECORD, record_id)
     key = session.only_key(who)
@@ -123,8 +134,9 @@ def erase_record(
     versions = [record] if only else known.versions
     # Scripts name the whole id, and may run at a terminal too.
     may_ask = record_id != record and sys.stdin.isatty() and sys.stderr.isatty() and not yes and not wants_json()
-    if forget or with_originals:
-        _require_custodian(session, versions, "forget" if forget else "find the originals of")
+    if forget or with_originals or with_twins:
+        _require_custodian(session, versions, "forget" if forget else "find the originals and twins of")
+    versions = [*versions, *([] if only else _choose_twins(session, known, is_wanted=with_twins, may_ask=may_ask))]
     originals = _find_originals(session, versions)
     if with_originals or (originals and may_ask and _offer_originals(originals)):
         versions = [*versions, *originals]
@@ -213,6 +225,17 @@ def _find_originals(session: Session, versions: list[str]) -> dict[str, list[str
     related = {version for each in stating for version in fetch_record_metadata(session, each).versions}
     erasures = (_fetch_erasure(session, each) for each in sorted(related))
     return {each.record: [one.member for one in each.holders] for each in erasures if each.status == "not-requested"}
+
+
+def _choose_twins(session: Session, known: Record, *, is_wanted: bool, may_ask: bool) -> list[str]:
+    """Return the versions of the twins that are erased too, the newest first. Name the twins if they stay."""
+    twins = fetch_record_metadata(session, known.newest).twins or []
+    stated_again = f"The hospital states the same in: {', '.join(twins)}"
+    if is_wanted or (twins and may_ask and confirm(f"{stated_again}. Erase those too?")):
+        return [each for twin in twins for each in reversed(fetch_record_metadata(session, twin).versions)]
+    if twins:
+        click.echo(f"{stated_again}. Only you get those; to erase them too, repeat this with --with-twins.", err=True)
+    return []
 
 
 def _find_related(session: Session, documents: Iterable[str]) -> list[Record]:

@@ -18,7 +18,7 @@ from datetime import UTC, datetime
 from decimal import MAX_PREC, Context
 from hashlib import blake2b
 from itertools import islice
-from typing import Any, Literal, NamedTuple, Protocol
+from typing import Any, Literal, Protocol
 from urllib.parse import unquote
 from xml.sax.saxutils import quoteattr
 
@@ -456,7 +456,7 @@ def deduplication_keys_of_content(
     return structs.replace(facts, content=new_content_hasher(content).hexdigest()) if is_converted else facts
 
 
-class SubjectMatter(NamedTuple):
+class SubjectMatter(msgspec.Struct, frozen=True, kw_only=True):
     """What a resource is about, when and where. ``DeduplicationKeys`` explains the fields."""
 
     codes: frozenset[str]
@@ -507,7 +507,7 @@ def deduplication_keys_of(resource: Json, system: str = "", url: str = "") -> De
     subject = subject_matter_of(resource)
     inserted = next(_inserted_for(_contained_medicine(resource)), "")
     return DeduplicationKeys(
-        **subject._asdict(),
+        **structs.asdict(subject),
         content=content,
         type=kind,
         holds=frozenset(islice(_held(resource), NAMES_MAX)),

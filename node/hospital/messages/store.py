@@ -60,6 +60,7 @@ class StoredMessage(msgspec.Struct, frozen=True, kw_only=True):
         ended_by: the officer who answered. Patients do not learn the name.
         is_erased: the details are destroyed, as the author or the patient wanted.
         seen_by: who has seen the notice or the answer.
+        awaits_twins: it is an agreed correction, and other records still say what is wrong.
     """
 
     id: bytes
@@ -73,6 +74,7 @@ class StoredMessage(msgspec.Struct, frozen=True, kw_only=True):
     ended_by: str = ""
     is_erased: bool = False
     seen_by: tuple[bytes, ...] = ()
+    awaits_twins: bool = False
 
     @property
     def is_open(self) -> bool:
@@ -248,7 +250,7 @@ _REQUESTING = PlainTable(
 
 
 def _count_open(messages: Iterable[StoredMessage]) -> int:
-    return sum(each.is_open for each in messages)
+    return sum(each.is_open or each.awaits_twins for each in messages)
 
 
 def _without(new: Iterable[StoredMessage], old: Iterable[StoredMessage]) -> list[StoredMessage]:

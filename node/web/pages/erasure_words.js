@@ -60,7 +60,21 @@ async function ofRecord(here, request) {
     const mayFinish = request.patient === here.patient && await mayErase(here);
     lines.push(html`<li data-erasure="open">${mayFinish ? offerErasure(here, request.id, String(record), why) : why}</li>`);
   }
-  return lines;
+  return [...lines, ...await ofTwins(here, request)];
+}
+
+/**
+ * The hospital's other records of the erased fact. They are closed, and only the patient's signature destroys them.
+ * @param {any} here
+ * @param {import('../js/messages.js').Message} request
+ */
+async function ofTwins(here, { id, record, patient }) {
+  const { newest } = await get(here.me, `/v1/records/${record}`);
+  /** @type {{ twins?: string[] }} */
+  const { twins = [] } = await get(here.me, `/v1/records/${newest}`);
+  const mayFinish = twins.length && patient === here.patient && await mayErase(here);
+  const why = words('erasure.twin');
+  return twins.map((twin) => html`<li data-erasure="open">${mayFinish ? offerErasure(here, `${id}-${twin}`, twin, why) : why}</li>`);
 }
 
 /**

@@ -134,9 +134,9 @@ function stateOf({ names }, { kind, hospital, outcome, ended, due }) {
  * @param {Message} message
  */
 async function correctionState({ me }, { record, outcome }) {
-  const { newest } = await get(me, `/v1/records/${record}`);
+  const { newest, twins } = await get(me, `/v1/records/${record}`);
   if (newest === record) return outcome === 'agreed' ? html`<p>${words('messages.notCorrected')}</p>` : omitted;
-  return html`<p class="corrected">${words('messages.corrected')}</p>`;
+  return html`<p class="corrected">${words('messages.corrected')}</p>${twins ? html`<p>${words('messages.twinsStay')}</p>` : omitted}`;
 }
 
 /**

@@ -1,5 +1,6 @@
 """A patient finds an error in her record, and the hospital that keeps it answers."""
 
+import json
 from pathlib import Path
 
 import httpx
@@ -39,7 +40,7 @@ def test_the_hospital_sees_what_is_wrong_and_the_patient_why_it_was_refused(shar
     assert [line["action"] for line in trail[-2:]] == ["request-correction", "refuse-correction"]
 
 
-def post(shared: Operated, path: str, **body: str) -> dict:
+def post(shared: Operated, path: str, **body: object) -> dict:
     transport = httpx.HTTPTransport(uds=str(shared.folder / "north/run/node.sock"))
     with httpx.Client(transport=transport, timeout=PATIENCE_S) as client:
         return client.post(f"http://node{path}", json=body).raise_for_status().json()
@@ -117,3 +118,50 @@ def test_before_version_1_the_command_says_from_when_it_works(network: Operated)
 
     assert refused["code"] == "tx.method_unknown"
     assert "protocol version 1" in refused["message"]
+
+
+def allergy_file(network: Operated, substance: str, reaction: str, recorded: str = "2020-01-01") -> str:
+    allergy = {"resourceType": "AllergyIntolerance", "code": {"text": substance}, "recordedDate": recorded}
+    path = network.folder / "allergy.json"
+    path.write_text(json.dumps(allergy | {"reaction": [{"manifestation": [{"text": reaction}]}]}))
+    return str(path)
+
+
+def add_twins(network: Operated, substance: str) -> list[str]:
+    place = ("--patient", "pia", "--node", "north")
+    days = ("2020-01-01", "2021-01-01")
+    return [
+        network.ask("record", "add", allergy_file(network, substance, "Shock", day), *place)["record"] for day in days
+    ]
+
+
+@pytest.mark.parametrize("end", ["corrected", "withdrawn", "kept"])
+def test_an_agreed_request_stays_listed_until_the_twin_is_dealt_with(shared: Operated, end: str) -> None:
+    record, twin = add_twins(shared, substance := f"Penicillin {end}")
+    shared.ask(*ask(record))
+    (request,) = requests_about(shared, record)
+    answer = {"patient": request["author"], "id": request["id"], "outcome": "agreed", "words": "We will correct it."}
+    post(shared, "/v1/officer/answer", **answer)
+
+    def waiting() -> list[list[str]]:
+        return [each["twins"] for each in post(shared, "/v1/officer/requests")["requests"] if each["record"] == record]
+
+    amended = shared.ask("record", "amend", record, allergy_file(shared, substance, "Rash"), "--node", "north")
+    assert (request["twins"], amended["current_copies"], waiting()) == ([twin], [twin], [[twin]])
+
+    if end == "corrected":
+        shared.ask("record", "amend", twin, allergy_file(shared, substance, "Rash", "2021-01-01"), "--node", "north")
+    elif end == "withdrawn":
+        shared.ask("record", "withdraw", twin, "--node", "north")
+    else:
+        post(shared, "/v1/officer/answer", **answer, keep_twins=True)
+    assert waiting() == []
+
+
+def test_an_erasure_names_the_twins_and_erases_them_only_if_she_says_so(shared: Operated) -> None:
+    record, twin = add_twins(shared, "Heparin")
+    erase = ("record", "erase", record, "--as", "pia", "--node", "north")
+
+    assert f"states the same in: {twin}" in shared.run(*erase).stderr
+    assert shared.ask("record", "erasure", twin, "--node", "north")["status"] == "not-requested"
+    assert [each["record"] for each in shared.ask(*erase, "--with-twins")["records"]] == [twin]

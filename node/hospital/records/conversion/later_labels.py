@@ -6,7 +6,7 @@ In an original, such a label counts as guessed: it covers the letter and the hos
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.ids import IdKind
 from node.formats.analysis.identity_keys import NOT_STRICT
-from node.formats.conversion.same_fact import LABELLED_ALIKE
+from node.formats.conversion.same_fact import CORRECTED_ALIKE
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.store.derivation_table import ConversionRoleFlags, DerivationTable, read_row_unless_damaged
 from node.hospital.records.store.twins import TwinFinder
@@ -50,11 +50,9 @@ class LaterLabelFinder:
         """Return the later labels of a result, an allergy, an alert or an implant that each of its twins lacks."""
         newest = load_versions(self._state, fact)[-1]
         said = twins.statement_of(newest)
-        if said is None or said.type not in LABELLED_ALIKE or said.source == "fhir":
+        if said is None or said.type not in CORRECTED_ALIKE or said.source == "fhir":
             return {}
-        # A redacted copy exists for the readers whom the label refuses.
-        others = (each for each in twins.twins_of(newest) if (its := twins.statement_of(each)) and its.source != "fhir")
-        firsts = (load_versions(self._state, each)[0] for each in others)
+        firsts = (load_versions(self._state, each)[0] for each in twins.twins_of(newest))
         return {twin: missing for twin in firsts if (missing := self.missing_in(twin, fact))}
 
     def _is_corrected_by_hand(self, fact: bytes) -> bool:

@@ -68,7 +68,8 @@ async def withdraw_record(
             log.warning("%s closes its copy %s", quote_name_for_log(by), copy)
         # A lookup remembers the records as they were before.
         chart = await in_thread(IngestRecordLookup, components.fact_store, entry.patient)
-        current = await in_thread(chart.current_copies, stated)
+        copies = await in_thread(chart.current_copies, stated)
+        current = tuple(dict.fromkeys((*copies, *await in_thread(components.twins.uncorrected_twins_of, stated))))
     number = executor.version_number(first, newest)
     if made is None:
         result = IngestResult(deposited=UploadedRecord(newest, None, 0), answer="same", first=first, version=number)

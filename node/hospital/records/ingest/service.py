@@ -501,7 +501,7 @@ class IngestService:
                     await in_thread(lambda: plan_label_propagation(IngestRecordLookup(known, metadata.patient), first))
                 )
                 chart_records = await in_thread(IngestRecordLookup, known, metadata.patient)
-                copies = await in_thread(chart_records.current_copies, metadata.amends)
+                copies = await in_thread(self._find_current_copies, chart_records, metadata.amends, made.record)
         if metadata.amends is None:
             answer = "different"
         elif metadata.withdraws:
@@ -519,6 +519,13 @@ class IngestService:
             duplicate_of=None if metadata.amends else next(filterfalse(known.is_erased, twins.equal), None),
             current_copies=copies,
         )
+
+    def _find_current_copies(self, chart: IngestRecordLookup, amended: bytes, new: bytes) -> tuple[bytes, ...]:
+        """Return the records that still say what was corrected. Twins need nothing if only labels have changed."""
+        before, after = (each and each.facts for each in map(self._components.fact_store.find, (amended, new)))
+        is_changed = before and after and before.content != after.content
+        twins = self._components.twins.uncorrected_twins_of(amended) if is_changed else ()
+        return tuple(dict.fromkeys((*chart.current_copies(amended), *twins)))
 
     async def _take_stream(
         self,

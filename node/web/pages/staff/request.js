@@ -3,7 +3,7 @@
 // Its `kind` is 'complaint', 'correction' or 'erasure'. `outcome` is null until it has ended. `author` is not the
 // patient if somebody acts for them. `corrected_by` is the record's next version. `erasure` is the ledger's status:
 // 'not-requested' until the patient has signed it, and 'complete' when every holder has answered. Those in
-// `retained_by` must keep their copy by law.
+// `retained_by` must keep their copy by law. `twins` are other records that still say what is to be corrected.
 import { Trouble } from '../../js/errors.js';
 import { WORDS_MAX } from '../../js/messages.js';
 import { day, time, words } from '../../words/words.js';
@@ -14,6 +14,7 @@ import { askNode, facts, field, kindWords, patientWords } from './officer.js';
 /**
  * @typedef {{ id: string, kind: string, patient: any, author: string, time: string, due: string, words: string, about: string,
  *   look_time: string, reference: string, record: string | null, category: string | null, corrected_by: string | null,
+ *   twins: string[], awaits_twins: boolean,
  *   erasure: string | null, retained_by?: string[], outcome: string | null, ended: string | null, answer: string, answered_by: string }} Request
  */
 
@@ -41,27 +42,40 @@ export async function show(here) {
         ${others.length ? html`<section class="card tight"><h2>${words('asked.others')}</h2><ul class="lines">${others.map((each) => html`
           <li><a href=${addressOf(each)}>${words(`task.${each.kind}`)}, ${day(each.time)}</a>${words(`asked.is.${each.outcome ?? 'open'}`)}</li>`)}</ul></section>` : omitted}
       </div>
-      ${request.outcome ? answerOf(request) : answerForm(here, request)}
+      ${request.outcome ? answerOf(here, request) : answerForm(here, request)}
     </div>
   </div>`;
 }
 
 /** @type {(names: any, request: Request) => unknown[][]} */
-function factsOf(names, { kind, patient, author, time: sent, due, outcome, about, look_time: looked, reference, record, category, corrected_by: corrected, erasure, retained_by: keepers }) {
+function factsOf(names, { kind, patient, author, time: sent, due, outcome, about, look_time: looked, reference, record, category, corrected_by: corrected, twins, erasure, retained_by: keepers }) {
   return [
     [words('asked.sent'), author === patient.did ? time(sent) : words('asked.byOther', { time: time(sent), end: author.slice(-6) })],
     [words('inbox.due'), !outcome && day(due)],
     [words(kind === 'complaint' ? 'asked.look' : 'asked.title'), [about, looked && time(looked)].filter(Boolean).join(' · ')],
     [words('asked.reference'), reference],
     [words('asked.record'), record && html`${kindWords([category])} <span class="code">${record}</span>`],
+    [words('asked.twins'), twins.length > 0 && twins.map((each) => html`<span class="code">${each}</span> `)],
     [words('asked.state'), kind === 'correction' ? record && words(corrected ? 'asked.corrected' : 'asked.notCorrected')
       : erasure === 'complete' && keepers?.length ? words('asked.retained', { hospitals: names.hospitals(keepers) }) : erasure && words(`asked.erasure.${erasure}`)],
   ];
 }
 
-/** @param {Request} request */
-const answerOf = ({ outcome, ended, answer, answered_by: by }) => html`<section class="card tight" id="answer">
-  <h2>${words(`asked.is.${outcome}`)}</h2><p class="soft">${[time(ended), by].filter(Boolean).join(' · ')}</p><p class="written">${answer}</p></section>`;
+/**
+ * @param {any} here
+ * @param {Request} request
+ */
+function answerOf(here, { id, patient, outcome, ended, answer, answered_by: by, awaits_twins: awaitsTwins }) {
+  const keep = doing(async (/** @type {HTMLFormElement} */ form) => {
+    await askNode(here, 'answer', { id, patient: patient.did, outcome, words: answer || words('asked.keepTwins'), keep_twins: true, by: new FormData(form).get('by') ?? '' });
+    await here.go('inbox');
+  });
+  return html`<section class="card tight" id="answer">
+    <h2>${words(`asked.is.${outcome}`)}</h2><p class="soft">${[time(ended), by].filter(Boolean).join(' · ')}</p><p class="written">${answer}</p>
+    ${awaitsTwins ? html`<form class="stack no-print" id="keep-twins" @submit=${keep}><p>${words('asked.awaitsTwins')}</p>
+      ${here.me.isByLogin ? omitted : field('by', words('unusual.name'), { required: true, maxlength: 200 })}
+      <p><button>${words('asked.keepTwins')}</button></p></form>` : omitted}</section>`;
+}
 
 /**
  * @param {any} here

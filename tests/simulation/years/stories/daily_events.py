@@ -349,6 +349,14 @@ async def correct_result(s: Scene) -> None:
     await _send_result(s, s.result)
 
 
+@event(when=lambda s: _has_feed(s) and s.result and not s.result.now.labels, weight=30)
+async def repeat_result(s: Scene) -> None:
+    """A letter of {s.at} repeats {s.person}'s {s.result}"""
+    did = await file_at(s.town, s.person, s.at)
+    await s.desk(f"record import {s.town.file_with(s.ehr.letter_repeating(s.result))} --patient {did}")
+    s.result.is_repeated = True
+
+
 @event(when=lambda s: _has_feed(s) and s.result, weight=10)
 async def cancel_result(s: Scene) -> None:
     """The laboratory of {s.at} cancels the order of {s.person}'s {s.result}, whose value stays in sight"""

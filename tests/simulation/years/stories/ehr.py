@@ -20,7 +20,14 @@ CCDA = """<ClinicalDocument xmlns="urn:hl7-org:v3" xmlns:xsi="http://www.w3.org/
 <recordTarget><patientRole><id root="{oid}" extension="{mrn}"/><patient>
 <name><given>{person.given}</given><family>{person.family}</family></name><birthTime value="{born}"/>
 </patient></patientRole></recordTarget>{related}
-<component><structuredBody><component><section><code code="48765-2" codeSystem="2.16.840.1.113883.6.1"/>
+<component><structuredBody><component><section>{section}</section></component></structuredBody></component>
+</ClinicalDocument>"""
+RESULTS = """<code code="30954-2" codeSystem="2.16.840.1.113883.6.1"/>
+<title>Results</title><text>Narrative: finding {marker}</text>
+<entry><observation classCode="OBS" moodCode="EVN"><id root="2.999.8" extension="r{serial}"/>
+<code code="4548-4" codeSystem="2.16.840.1.113883.6.1" displayName="Haemoglobin A1c"/><statusCode code="completed"/>
+<effectiveTime value="{drawn}"/><value xsi:type="PQ" value="{marker}" unit="%"/></observation></entry>"""
+ALLERGIES = """<code code="48765-2" codeSystem="2.16.840.1.113883.6.1"/>
 <title>Allergies</title><text>Narrative: finding {marker}</text>
 <entry><act classCode="ACT" moodCode="EVN"><templateId root="2.16.840.1.113883.10.20.22.4.30"/>
 <statusCode code="active"/><entryRelationship typeCode="SUBJ"><observation classCode="OBS" moodCode="EVN">
@@ -28,8 +35,8 @@ CCDA = """<ClinicalDocument xmlns="urn:hl7-org:v3" xmlns:xsi="http://www.w3.org/
 <value xsi:type="CD" code="419199007" codeSystem="2.16.840.1.113883.6.96"/>
 <participant typeCode="CSM"><participantRole><playingEntity>
 <code nullFlavor="OTH"><originalText>finding {marker}</originalText></code>
-</playingEntity></participantRole></participant></observation></entryRelationship></act></entry>
-</section></component></structuredBody></component></ClinicalDocument>"""
+</playingEntity></participantRole></participant></observation></entryRelationship></act></entry>"""
+DRAWN = "%Y%m%d0900+0000"
 REPLACES = """<relatedDocument typeCode="RPLC">
 <parentDocument><id root="2.999.7" extension="d{serial}"/></parentDocument></relatedDocument>"""
 
@@ -127,7 +134,7 @@ class Ehr:
     def result_message(self, fact: Fact, *visit: str) -> str:
         # Without a new OBR-22, a cancelled result that is reported again would be a resend of its first message.
         issued = _hl7_now() if fact.is_cancelled else ""
-        serial, day = _serial_and_day(fact, "%Y%m%d")
+        serial, day = _serial_and_day(fact, DRAWN)
         status = "C" if len(fact.versions) > 1 else "F"
         if fact.now.is_deleted:
             status = "W"
@@ -144,14 +151,19 @@ class Ehr:
         )
 
     def allergy_document(self, fact: Fact, replaced: Fact | None = None) -> str:
+        related = REPLACES.format(serial=_serial_and_day(replaced, "")[0]) if replaced else ""
+        return self._document(fact, _serial_and_day(fact, "")[0], ALLERGIES, related)
+
+    def letter_repeating(self, result: Fact) -> str:
+        return self._document(result, 1000 + next(self._ids), RESULTS)
+
+    def _document(self, fact: Fact, serial: int, section: str, related: str = "") -> str:
         person = fact.now.owner
-        serial, day = _serial_and_day(fact, "%Y%m%d")
+        day = _serial_and_day(fact, "%Y%m%d")[1]
         ids = {"oid": NUMBER_SYSTEMS[self._hospital].removeprefix("urn:oid:"), "mrn": person.numbers[self._hospital]}
         born = person.born.replace("-", "")
-        related = REPLACES.format(serial=_serial_and_day(replaced, "")[0]) if replaced else ""
-        return CCDA.format(
-            serial=serial, related=related, day=day, person=person, born=born, marker=fact.now.marker, **ids
-        )
+        section = section.format(serial=serial, marker=fact.now.marker, drawn=_serial_and_day(fact, DRAWN)[1])
+        return CCDA.format(serial=serial, related=related, day=day, person=person, born=born, section=section, **ids)
 
     def _header(self, sender: str, kind: str) -> str:
         at = self._hospital

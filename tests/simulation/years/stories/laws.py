@@ -220,8 +220,8 @@ class Judge:
         self.require(is_theirs, 1, answer.way, f"{got}, although it is about {fact.now.owner}")
         if not is_theirs:
             return
-        if served.is_original and fact.is_erased and answer.asker is Asker.PATIENT:
-            return  # Erasing one fact leaves its document to the patient.
+        if (served.is_original or fact.is_repeated) and fact.is_erased and answer.asker is Asker.PATIENT:
+            return  # Erasing one record leaves its document and its twins to the patient.
         reasons = [person.why_closed(answer.asker, fact, each) for each in theirs]
         if all(reasons):
             self.require(False, 2, answer.way, f"{got}, although {reasons[-1]}")

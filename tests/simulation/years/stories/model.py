@@ -62,6 +62,8 @@ class Fact:
     """The MRN of that chart, until the desk has moved its records."""
     is_cancelled: bool = False
     """The laboratory has cancelled its order, and has not reported it since."""
+    is_repeated: bool = False
+    """A letter states it again."""
     is_erased: bool = False
     is_lost: bool = False
     was_restored: bool = False

@@ -127,6 +127,19 @@ def test_a_cancelled_result_and_the_result_of_a_cancelled_stay_are_still_served(
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    "acts", ["exclude_record repeat_result", "correct_result cancel_result", "back_up erase restore"]
+)
+def test_an_act_on_a_result_reaches_the_letter_that_repeats_it(acts: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Scene, "record", property(lambda s: s.result if s.result and s.result.record else None))
+    events = f"admit get_key grant take_part send_result repeat_result {acts}"
+
+    report = short_story(events, seed=WITH_A_FEED)
+
+    assert (len(report.steps), report.refusals, report.breaches) == (len(events.split()), {}, {}), str(report)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(("draw", "is_cancelled"), [(23, True), (21, False)], ids=["cancelled", "reported again"])
 def test_a_summary_calls_a_result_cancelled_until_it_is_reported_again(draw: int, *, is_cancelled: bool) -> None:
     draws = {"declare_treatment": 292, "pre_admit": 399, "send_result": 616, "cancel_result": draw, "add_entry": 296}

@@ -259,6 +259,7 @@ async def file_at(town: Town, person: Person, hospital: str, answer: Answer | No
 def _served(text: str, record: str = "", *, is_current: bool = True) -> list[Served]:
     is_original = text.startswith(("MSH|", "<", "Narrative:"))
     is_current = is_current and not is_original and "entered-in-error" not in text
+    is_current &= "A document repeats this result. Its hospital has since corrected" not in text
     earlier = re.findall(rf"Replaces the earlier value ({MARKER})", text)
     markers = dict.fromkeys(re.findall(MARKER, text))
     return [Served(each, record, is_current and each not in earlier, is_original) for each in markers]
