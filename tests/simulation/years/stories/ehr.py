@@ -132,7 +132,7 @@ class Ehr:
         return "|".join(["PID", *(fields.get(place, "") for place in range(1, 31))])
 
     def result_message(self, fact: Fact, *visit: str) -> str:
-        # Without a new OBR-22, a cancelled result that is reported again would be a resend of its first message.
+        # Without a new OBR-22, a cancelled result that is reported again would be disputed.
         issued = _hl7_now() if fact.is_cancelled else ""
         serial, day = _serial_and_day(fact, DRAWN)
         status = "C" if len(fact.versions) > 1 else "F"
