@@ -56,7 +56,7 @@ class LoadedHospital:
         self.acknowledged: dict[str, dict[int, object]] = {}
         self._wallet = Wallet(network.folder / "wallet")
         self._port = choose_ports(1, None)[0]
-        self._gateway: tuple[float, dict] = (0, {})
+        self._gateway: dict = {}
         cold = {name: str(network.folder / "cold" / f"{name}-organisation.key") for name in network.names}
         self.cold = cold["north"]
         proposal = network.ask("members", "propose", "treatment-ground", "--key", cold["east"], "--node", "east")
@@ -184,8 +184,8 @@ class LoadedHospital:
             for each in threads:
                 each.join()
 
-    def count(self) -> int:
-        return sum(map(len, self.acknowledged.values()))
+    def fewest_of_a_kind(self) -> int:
+        return min(map(len, self.acknowledged.values()))
 
     def missing(self) -> dict[str, list[int]]:
         """Return the acknowledged writes that users cannot find now."""
@@ -239,9 +239,13 @@ class LoadedHospital:
 
     def _http(self, method: str, path: str, body: object = None) -> tuple[int, dict]:
         """Read as a physician, or write as a program."""
-        if time.time() > self._gateway[0] + 200:
-            self._gateway = time.time(), gateway_urls_and_tokens(self.network.cluster, self.network.place("north"))
-        base, token = map(self._gateway[1].get, ("programs_fhir", "program_token") if body else ("fhir", "token"))
+        if not self._gateway or (answer := self._request(method, path, body))[0] == 401:
+            self._gateway = gateway_urls_and_tokens(self.network.cluster, self.network.place("north"))
+            answer = self._request(method, path, body)
+        return answer
+
+    def _request(self, method: str, path: str, body: object) -> tuple[int, dict]:
+        base, token = map(self._gateway.get, ("programs_fhir", "program_token") if body else ("fhir", "token"))
         url = urlsplit(path if "://" in path else f"{base}/{path}")
         headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/fhir+json"}
         with closing(HTTPConnection(url.netloc, timeout=60)) as link:

@@ -89,7 +89,8 @@ def test_no_acknowledged_write_is_lost_with_a_machine(tmp_path, seed, record_pro
         network.start("north")
 
         with north.under_load():
-            pause(Random(seed).uniform(4, 10))
+            until(lambda: north.fewest_of_a_kind() > 1, tell=north.log)
+            pause(Random(seed).uniform(2, 8))
             lose_machine(north)
 
         record_property("acknowledged", {kind: len(each) for kind, each in north.acknowledged.items()})
@@ -135,7 +136,7 @@ def assert_care_goes_on_with_a_fault(north: LoadedHospital, because: str) -> Non
     health = north.network.run("health", *north.at_home)
 
     assert health.returncode == 8
-    assert re.search(f"new writes exist only on this machine: .*{because}", health.stdout + health.stderr)
+    assert re.search(f"new writes exist only on this machine: .*{because}", " ".join(health.stdout.split()))
 
 
 def test_care_goes_on_without_the_share_and_a_restore_from_it_names_the_gap(tmp_path):
