@@ -123,10 +123,10 @@ const formOpener = (file, record, title, form) => doing(async () => {
 });
 
 /**
- * Says from whom a patient hides a record, and offers to unhide it. Only her own Records know that.
- * @type {(file: RecordFile, record: string) => HTMLElement | null}
+ * Says from whom a patient hides a record, and offers to unhide it. Only her own Records know that. `repeats` share its row.
+ * @type {(file: RecordFile, record: string, ...repeats: string[]) => HTMLElement | null}
  */
-export const hiddenCard = (file, record) => file.hiddenMarks?.cardFor(record, formOpener(file, record, '', 'askToHide')) ?? null;
+export const hiddenCard = (file, record, ...repeats) => file.hiddenMarks?.cardFor([record, ...repeats], formOpener(file, record, '', 'askToHide')) ?? null;
 
 /**
  * The requests that a patient, or somebody who acts for them, can send about a record.

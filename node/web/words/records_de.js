@@ -44,6 +44,7 @@ export default {
   'own.notHidden': 'Nicht verborgen',
   'own.stillOpen': 'Weiter offen für',
   'own.ownSystem': '{hospital} im eigenen System',
+  'own.repeatIsOpen': 'Ein anderer Eintrag sagt dasselbe, und Personal sieht ihn vielleicht noch.',
   'own.hideMore': 'Mehr davon verbergen',
   'own.unhide': 'Nicht mehr verbergen',
   'own.unhideTitle': 'Nicht mehr verbergen?',

@@ -44,6 +44,7 @@ export default {
   'own.notHidden': 'Not hidden',
   'own.stillOpen': 'Still open to',
   'own.ownSystem': '{hospital} in its own system',
+  'own.repeatIsOpen': 'Another record says the same, and staff may still see it.',
   'own.hideMore': 'Hide more of it',
   'own.unhide': 'Unhide',
   'own.unhideTitle': 'Unhide this?',

@@ -10,7 +10,7 @@ const { planForEntry, planForLetter } = await load('pages/hiding.js');
 const { checkHidden } = await load('pages/hiding_job.js');
 const { hiddenThings, notYetHidden, readerOf, withholds } = await load('pages/records/hidden_things.js');
 await loadWords('en', true);
-await loadWordsOf('chart');
+await Promise.all(['chart', 'messages'].map((name) => loadWordsOf(name)));
 
 const record = (id, resource) => ({ record: id, versions: [id], hospital: 'North', resource });
 const fact = (id, resourceType, source, more = {}) => record(id, {
@@ -42,6 +42,20 @@ test('an allergy takes its repeats, but a result not the other values of its tes
   const records = [LATEX, record('again', LATEX.resource), ...results];
 
   assert.deepEqual([LATEX, results[0]].map((entry) => planForEntry(entry, records).choose([]).hidden), [['latex', 'again'], ['sodium-1']]);
+});
+
+test('a result takes its copies at each hospital, also when its test has a newer value', () => {
+  const code = { coding: [{ system: 'http://loinc.org', code: '1988-5', display: 'CRP' }] };
+  const result = (id, hospital, value, effectiveDateTime) => ({ ...record(id, { resourceType: 'Observation', code, valueQuantity: { value }, effectiveDateTime }), hospital });
+  const records = [
+    result('before', 'North', 18, '2026-01-01T07:30:00Z'), result('lab', 'North', 18, '2026-01-02T07:30:00Z'), result('letter', 'South', 18, '2026-01-02'),
+    result('newer', 'North', 4, '2026-01-03T07:30:00Z'),
+  ];
+
+  const hidden = records.map((entry) => planForEntry(entry, records).choose([]).hidden);
+
+  assert.deepEqual(hidden, [['before'], ['lab', 'letter'], ['letter', 'lab'], ['newer']]);
+  assert.match(planForEntry(records[1], records).notes.join(' '), /now or later.*plain text or a scan is not found/);
 });
 
 const listed = (id, category, custodian = 'north') => ({ record: id, category, custodian });

@@ -118,14 +118,18 @@ export class HiddenMarks {
   }
 
   /**
-   * The card above an opened record; null if nothing hides it.
-   * @param {string} record
+   * The card above the records of an opened row; null if nothing hides any. As in `wordFor`, "hidden" needs all of them.
+   * @param {string[]} records
    * @param {() => unknown} hideMore
    */
-  cardFor(record, hideMore) {
+  cardFor(records, hideMore) {
     const { here, listed: known } = this.#file;
-    const { subject, things, topics, isFromStaff } = this.#stateOf(record);
-    if (!things.length && !topics.length) return null;
+    const states = records.map((record) => ({ record, ...this.#stateOf(record) }));
+    const shown = states.find((each) => each.isFromStaff) ?? states.find((each) => each.things.length || each.topics.length);
+    if (!shown) return null;
+    const { record, subject, things, topics } = shown;
+    const isFromStaff = states.every((each) => each.isFromStaff);
+    const isPartly = shown.isFromStaff && !isFromStaff;
     const forAll = [...topics, ...things.filter(({ isForAll }) => isForAll).flatMap(({ rules }) => rules)];
     const isAlways = (isFromStaff ? forAll : things.flatMap(({ rules }) => rules)).some(({ emergency }) => emergency);
     const excluded = things.flatMap(({ rules }) => actorsOf(rules[0].provision));
@@ -134,14 +138,16 @@ export class HiddenMarks {
       words('own.ownSystem', { hospital: here.names.hospital(known.get(record).custodian) }),
     ];
     const [hiddenToo, notHidden] = subject.isLetter ? this.#kindsIn(subject) : [];
-    const title = unique([isFromStaff && words('own.fromStaff'), ...things.map((thing) => hiddenFrom(here, thing))]).join('. ');
+    const whom = unique([isFromStaff && words('own.fromStaff'), ...things.map((thing) => hiddenFrom(here, thing))]).join('. ');
+    const title = isPartly ? words('own.partlyHidden') : whom;
+    const deed = words(isPartly ? 'own.repeatIsOpen' : isAlways ? 'own.alsoEmergency' : 'own.exceptEmergency');
     return h('section', { class: 'card hidden-state' },
-      h('div', {}, rowFace({ badge: iconBadge('hide', 'off'), title, deed: words(isAlways ? 'own.alsoEmergency' : 'own.exceptEmergency') })),
+      h('div', {}, rowFace({ badge: iconBadge('hide', 'off'), title, deed })),
       isFromStaff && factList([[words('own.hiddenToo'), hiddenToo], [words('own.notHidden'), notHidden], [words('own.stillOpen'), listed(readers)]]),
       rowList(topics.map(topicRow)),
       things.length > 0 && h('button', { class: 'unhide wide', onclick: () => this.#askToUnhide(subject, things, topics) }, words('own.unhide')),
       // Its hospital may have sent more of it since, or she may want to tick an allergy after all.
-      isFromStaff && h('button', { class: 'hide link', onclick: hideMore }, words('own.hideMore')));
+      shown.isFromStaff && h('button', { class: 'hide link', onclick: hideMore }, words('own.hideMore')));
   }
 }
 

@@ -171,7 +171,7 @@ export function resultPage(contents, address) {
     body: html`
       <section id="result">
         ${valueCard(line)}
-        ${hiddenCard(contents.file, ownRecords(line)[0])}
+        ${hiddenCard(contents.file, ownRecords(line)[0], ...ownRecords(line).slice(1))}
         ${antibiogram(line.antibiogram ?? [])}
         ${otherValues(contents, line)}
         ${line.series?.some((/** @type {Series} */ { isPartial }) => isPartial) ? olderOf(contents, contents.lacks('results')) : omitted}
