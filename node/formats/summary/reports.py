@@ -73,9 +73,14 @@ def arrange_reports(rows: Sequence[SummaryRow]) -> list[SummaryRow]:
 
 
 def find_late_results(entries: Sequence[SummaryEntry], stays: Sequence[SummaryEntry]) -> Iterator[str]:
-    """Yield the reports that were issued after the end of their stay, and their results."""
+    """Yield the reports that were issued after the end of their stay, and their results.
+
+    A corrected report repeats its unchanged results, so only those that it corrects count.
+    """
+    corrected = {each.reference for each in entries if each.texts("status") & {"corrected", "amended"}}
     for entry in (each for each in entries if "issued" in each.resource):
         stay = stay_of(entry, entry.date, stays)
         if stay and stay.end.is_before(StatedDate.read(entry.resource, "issued")):
             yield entry.reference
-            yield from entry.texts("result.reference")
+            results = entry.texts("result.reference")
+            yield from results & corrected or results

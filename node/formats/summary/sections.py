@@ -26,7 +26,11 @@ from node.formats.fhir.elements import make_codeable_concept, values_at
 from node.formats.fhir.extensions import CONTRADICTION, DISPUTED_VALUE, OMITTED, RANK
 from node.formats.fhir.modifiers import unknown_modifiers
 from node.formats.fhir.relevance import clinical_relevance_of
-from node.formats.summary.cancellations import find_results_of_cancelled_reports, with_visit_cancellations
+from node.formats.summary.cancellations import (
+    find_results_of_cancelled_reports,
+    find_results_taken_back,
+    with_visit_cancellations,
+)
 from node.formats.summary.conflicts import is_over, is_warning, mark_conflicts, set_denials_aside
 from node.formats.summary.entries import Json, RowGroup, SummaryEntry, SummaryRow, name_concept
 from node.formats.summary.medicines import build_medicine_rows, describe_missing_list
@@ -152,6 +156,14 @@ def _add_custodian_warnings(rows: Sequence[SummaryRow]) -> None:
         row.warnings += [text for url, text in _CUSTODIAN_WARNINGS.items() if row.entries[0].extension(url) is not None]
 
 
+def _warn_of_results_taken_back(rows: Sequence[SummaryRow], entries: Sequence[SummaryEntry]) -> None:
+    """If one record of a row still stands, so does its result."""
+    taken_back = find_results_taken_back(entries)
+    for row in rows:
+        if all(each.reference in taken_back for each in row.entries):
+            row.warnings.append(taken_back[row.entries[0].reference])
+
+
 def _set_unclear_rows_apart(rows: Sequence[SummaryRow]) -> None:
     """An unknown modifier may reverse an entry, and also the reason for which it was set aside."""
     for row in rows:
@@ -207,6 +219,7 @@ def _build_rows(own: Sequence[SummaryEntry], chart: Sequence[SummaryEntry], now_
     replaced = {*find_replaced_results(own)}
     late = {*find_late_results(own, stays_in(chart))}
     of_cancelled_reports = find_results_of_cancelled_reports(own)
+    _warn_of_results_taken_back(rows, own)
     for row in rows:
         first = row.entries[0]
         references = {each.reference for each in row.entries}

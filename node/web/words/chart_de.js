@@ -227,6 +227,8 @@ export default {
   'chart.group.cancelled': 'Storniert',
   'chart.visit.cancelled': 'Besuch storniert',
   'chart.visit.deleted': 'Besuch vom Absender gelöscht',
+  'chart.twinCancelled': 'ein gleiches Ergebnis wurde bei {hospital} storniert',
+  'chart.twinCorrected': 'ein Ergebnis dieses Zeitpunkts wurde bei {hospital} auf einen anderen Wert korrigiert',
   'chart.reportCancelled': 'der zugehörige Befund ist storniert',
   'chart.group.ward': 'Im Krankenhaus verordnet oder gegeben',
   'chart.group.admission': 'Bei Aufnahme eingenommen',

@@ -227,6 +227,8 @@ export default {
   'chart.group.cancelled': 'Cancelled',
   'chart.visit.cancelled': 'visit cancelled',
   'chart.visit.deleted': 'visit deleted by the sender',
+  'chart.twinCancelled': 'an equal result was cancelled at {hospital}',
+  'chart.twinCorrected': 'a result of this time was corrected to another value at {hospital}',
   'chart.reportCancelled': 'its report is cancelled',
   'chart.group.ward': 'Ordered or given in hospital',
   'chart.group.admission': 'Taken on admission',

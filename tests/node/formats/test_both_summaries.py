@@ -805,3 +805,50 @@ def test_an_entry_with_an_unknown_modifier_is_not_current_and_says_what_the_modi
     assert (row.heading, row.has_warning, said in row.details) == ("Meaning unclear", True, True)
     assert line["mark"]
     assert said in " ".join(line["stressed"])
+
+
+def potassium(value=6.1, time="2026-12-12T09:00:00Z", code="2823-3", **more):
+    test = {"coding": [{"system": "http://loinc.org", "code": code}], "text": "Potassium"}
+    result = {"resourceType": "Observation", "code": test, "status": "final", "effectiveDateTime": time}
+    return result | {"valueQuantity": {"value": value, "unit": "mmol/L"}} | more
+
+
+@pytest.mark.parametrize(
+    ("own", "copy", "said"),
+    [
+        (potassium(status="cancelled"), potassium(), "equal result was cancelled at North"),
+        (potassium(status="cancelled"), potassium(time="2026-12-12T10:00:30+01:00"), "cancelled at North"),
+        (potassium(status="cancelled"), potassium(time="2026-12-12"), "cancelled at North"),
+        (potassium(4.1, status="corrected"), potassium(), "corrected to another value at North"),
+        (potassium(status="corrected"), potassium(), ""),
+        (potassium(4.1, status="corrected"), potassium(time="2026-12-12"), ""),
+        (potassium(status="cancelled"), potassium(4.1), ""),
+        (potassium(status="cancelled"), potassium(time="2026-12-12T11:00:00Z"), ""),
+        (potassium(status="cancelled"), potassium(code="2828-2"), ""),
+        (potassium(status="cancelled", bodySite={"text": "left"}), potassium(bodySite={"text": "right"}), ""),
+    ],
+)
+def test_another_hospitals_copy_of_a_result_that_was_taken_back_has_a_warning(own, copy, said):
+    chart = [("North", own), ("South", copy)]
+
+    rows = narrative_rows(gateway_sections(chart)[SECTION_CODES["results"]])
+    lines = screens_of([chart])[0]["results"]
+
+    warned = [(row.hospitals, said in row.details) for row in rows if row.has_warning]
+    marked = [(*line["hospitals"], said in " ".join(line["stressed"])) for line in lines if line["mark"]]
+    assert warned == marked == ([("South", True)] if said else [])
+
+
+def test_a_correction_after_the_discharge_marks_only_the_corrected_result():
+    sodium = potassium(140, "2026-12-16T09:00:00Z", id="na") | {"code": {"text": "Sodium"}}
+    corrected = potassium(4.1, "2026-12-16T09:00:00Z", id="k", status="corrected")
+    panel = {"resourceType": "DiagnosticReport", "status": "corrected", "code": {"text": "Electrolytes"}}
+    panel |= {"effectiveDateTime": "2026-12-16T09:00:00Z", "issued": "2026-12-21T09:00:00Z"}
+    panel |= {"result": [{"reference": "Observation/na"}, {"reference": "Observation/k"}]}
+    chart = at_north(STAY, *(each | {"encounter": VISIT} for each in (panel, sodium, corrected)))
+
+    rows = narrative_rows(gateway_sections(chart)[SECTION_CODES["results"]])
+    lines = screens_of([chart])[0]["results"]
+
+    assert {row.title for row in rows if "after the discharge" in row.details} == {"Electrolytes", "Potassium"}
+    assert {line["title"] for line in lines if "reported after the discharge" in line["stressed"]} == {"Potassium"}

@@ -2,9 +2,11 @@
 // A custodian marks the records that it derives. An EHR's own FHIR is stored as it was sent, so only its references tell.
 import { STOPPED_STATUSES, VISIT_CANCELLATION_NOTES } from '../../js/summary_definition.js';
 import { words } from '../../words/words.js';
-import { extensionsOf } from './derived.js';
-import { list, string } from './entries.js';
-import { namesStay } from './stays.js';
+import { susceptibilityOf } from './cultures.js';
+import { extensionsOf, isDisputed, senderOf } from './derived.js';
+import { day, grouped, list, named, specificCodes, string } from './entries.js';
+import { isCorrection, namesStay } from './stays.js';
+import { measured } from './values.js';
 
 /** @typedef {import('./contents.js').Entry} Entry */
 /** @typedef {import('./stays.js').Find} Find */
@@ -52,4 +54,51 @@ export function resultsOfCancelledReports(reports, find) {
     .flatMap((report) => [...list(report.resource.result).map((each) => find(report, each)), ...list(report.resource.contained)]);
   const standing = new Set(resultsOf(false));
   return new Set(resultsOf(true).filter((each) => !standing.has(each)));
+}
+
+/** @type {(entry: Entry) => number | undefined} */
+const minuteOf = ({ when, at }) => (when.includes('T') ? Math.floor(at / 60_000) : undefined);
+
+/** @type {(entry: Entry) => string} */
+const feedOf = (entry) => (list(entry.resource.meta?.tag).some((each) => each?.system === 'urn:caretrace:derived' && each.code === 'hl7v2') ? senderOf(entry) : '');
+
+/** @type {(entry: Entry) => string} */
+const valueOf = ({ resource }) => [resource, ...list(resource.component)].flatMap((part) => (part && measured(part)) || [])
+  .map(({ comparator = '', number, text, unit }) => `${comparator}${number ?? text} ${unit}`.toLowerCase()).sort().join('|');
+
+/** @type {(one: Entry, other: Entry) => boolean} As in node/formats/conversion/same_fact.py. A feed's own order numbers tell its results apart. */
+function isSameTest(one, other) {
+  const [own, its] = [one, other].map(({ resource }) => ({
+    codes: /** @type {string[]} */ (specificCodes(resource.code)), name: named(resource.code).toLowerCase(),
+    where: [string(resource.specimen?.display), named(resource.bodySite), named(resource.method)].map((each) => each.toLowerCase()),
+  }));
+  if ((feedOf(one) && feedOf(one) === feedOf(other)) || own.where.some((each, place) => each && its.where[place] && each !== its.where[place])) return false;
+  const systemOf = (/** @type {string} */ code) => code.split('|')[0];
+  const sharesSystem = own.codes.some((code) => its.codes.map(systemOf).includes(systemOf(code)));
+  return own.codes.some((code) => its.codes.includes(code)) || (!sharesSystem && Boolean(own.name) && own.name === its.name);
+}
+
+/** @type {(entry: Entry, other: Entry) => string} What a cancelled or corrected result of the same time says against another. */
+function twinWords(entry, other) {
+  const isTimed = minuteOf(entry) !== undefined && minuteOf(other) !== undefined;
+  if ((isTimed ? minuteOf(entry) !== minuteOf(other) : day(entry.when) !== day(other.when)) || !isSameTest(entry, other)) return '';
+  const isEqual = valueOf(entry) === valueOf(other);
+  if (other.resource.status === 'cancelled') return isEqual && valueOf(entry) ? words('chart.twinCancelled', other) : '';
+  // Another susceptibility may be another organism's.
+  return isTimed && !isEqual && !susceptibilityOf(entry.resource) ? words('chart.twinCorrected', other) : '';
+}
+
+/**
+ * A custodian cannot change another hospital's letter, or an EHR's own FHIR. So a result there may look current although it was taken back.
+ * @param {Entry[]} results
+ * @returns {(entry: Entry) => string} the warning for a result; empty if it needs none
+ */
+export function takenBackFinder(results) {
+  const isChanged = (/** @type {Entry} */ { resource }) => resource.status === 'cancelled' || isCorrection(resource);
+  const changed = results.filter((each) => each.when && isChanged(each));
+  const [byDay, byMinute] = [grouped(changed, (/** @type {Entry} */ { when }) => day(when)), grouped(changed.filter(minuteOf), minuteOf)];
+  return (entry) => {
+    if (!changed.length || isChanged(entry) || isDisputed(entry)) return '';
+    return [...byMinute.get(minuteOf(entry)) ?? [], ...byDay.get(day(entry.when)) ?? []].map((other) => twinWords(entry, other)).find(Boolean) ?? '';
+  };
 }

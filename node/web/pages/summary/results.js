@@ -1,6 +1,6 @@
 // Results: a line for each one that no newer result of its test replaces. Critical ones come first, and then the newest.
 import { words } from '../../words/words.js';
-import { resultsOfCancelledReports } from './cancellations.js';
+import { resultsOfCancelledReports, takenBackFinder } from './cancellations.js';
 import { isolateFinder, susceptibilityOf, withAntibiograms } from './cultures.js';
 import { dated, isBefore, newestFirst, yearsOld } from './dates.js';
 import { clinicalNotesOf, excerptOf, isDerived, isDisputed, localTimeOf, originalOf } from './derived.js';
@@ -93,6 +93,8 @@ const saysPregnant = ({ resource }) => codes(resource.valueCodeableConcept).some
 // A number replaces only a number of its unit, so "haemolysed" replaces none. Another blood group means a mistake, or a transplant.
 // The next culture does not undo a germ.
 const seriesKey = (item) => [item.value.unit, item.value.number === undefined && item.title.toLowerCase(), item.isOwnSeries && item.value.text].join('|');
+// If one of its records still stands, so does the result.
+const isTakenBack = (item) => [item, ...item.repeats].every(({ takenBack }) => takenBack);
 const statusNote = ({ status }) => status && status !== 'final' && statusWords(string(status));
 const remarksOf = (item) => unique([item, ...item.repeats].flatMap((each) => each.parts ?? [each])
   .flatMap(({ resource, sampleNotes, isLate, hasCancelledReport }) => [statusNote(resource), hasCancelledReport && words('chart.reportCancelled'),
@@ -128,11 +130,12 @@ function resultLine(same, ofTest) {
   const { title, isCritical, isJudged, isUncompared, wholeFlag } = item;
   const flag = item.flag || (wholeFlag && (item.parts ? wholeFlag : words('chart.asWhole', { flag: wholeFlag }))) || '';
   const series = ofTest.filter((each) => seriesKey(each) === seriesKey(item));
-  const earlier = series.filter((each) => isBefore(each, item));
+  const earlier = series.filter((each) => isBefore(each, item) && !isTakenBack(each));
   const newer = ofTest.find((each) => isBefore(item, each));
   const { range = item.range, outside, origin } = earlierRange(item, earlier);
   const isOtherGroup = isLasting(item) && ofTest.some((each) => each.value.text !== item.value.text);
-  const doubts = unique([outside, isUncompared && words('chart.notCompared'), !flag && isUnjudgedFinding(item) && words('chart.notJudged'), isOtherGroup && words('chart.otherGroup')]);
+  const doubts = unique([isTakenBack(item) && item.takenBack,
+    outside, isUncompared && words('chart.notCompared'), !flag && isUnjudgedFinding(item) && words('chart.notJudged'), isOtherGroup && words('chart.otherGroup')]);
   const remarks = remarksOf(item);
   const mark = isCritical ? 'danger' : flag ? 'abnormal' : doubts.length || isDisputed(item) ? 'check' : '';
   const isPregnancy = !newer && saysPregnant(item) && !(yearsOld(item, item.now) > PREGNANCY_YEARS);
@@ -162,7 +165,7 @@ const mayBeCritical = (item) => item.isCritical || notesOf(item.resource).some((
 
 const isNormal = (item) => item.isJudged && !item.flag && !item.wholeFlag && item.value.number !== undefined;
 // The line of a normal value names the critical ones before it.
-const needsOwnLine = (item, newest) => !isBefore(item, newest) || isDisputed(item) || (item.isCritical ? !isNormal(newest) : mayBeCritical(item));
+const needsOwnLine = (item, newest) => !isBefore(item, newest) || isDisputed(item) || isTakenBack(item) || (item.isCritical ? !isNormal(newest) : mayBeCritical(item));
 
 /** One result may come by message, in a letter and from the EHR. The entry that says most gets the others as `repeats`. */
 function withoutRepeats(items) {
@@ -187,8 +190,11 @@ function withoutRepeats(items) {
 
 function linesOfTest(items) {
   const ofTest = withoutRepeats(items);
-  const shown = [...grouped(ofTest, seriesKey).values()].flatMap((series) => series.filter((item) => needsOwnLine(item, series[0])));
-  const wordsOf = (item) => [amountOf(item), item.flag, item.wholeFlag, item.isCritical, item.isJudged, item.range, item.when, localTimeOf(item.resource), item.hospital, remarksOf(item)];
+  const shown = [...grouped(ofTest, seriesKey).values()].flatMap((series) => {
+    const newest = series.find((item) => !isTakenBack(item)) ?? series[0];
+    return series.filter((item) => needsOwnLine(item, newest));
+  });
+  const wordsOf = (item) => [amountOf(item), item.flag, item.wholeFlag, item.isCritical, item.isJudged, item.range, item.when, localTimeOf(item.resource), item.hospital, remarksOf(item), isTakenBack(item)];
   return alike(shown, wordsOf).map((same) => resultLine(same, ofTest));
 }
 
@@ -243,6 +249,7 @@ export function results(observations, reports, find, documents, stays) {
   section.lines.push(...stated.filter(isCancelled).map(cancelledLine));
   const performed = stated.filter((entry) => !isCancelled(entry));
   const ofCancelledReports = resultsOfCancelledReports(reports, find);
+  const takenBackOf = takenBackFinder(stated);
   const replaced = replacedResults(performed, reports, find);
   const standing = section.without('chart.left.replaced', performed, (entry) => replaced.has(entry), nameOf);
   const isIndex = ({ resource }) => resource.hasMember && !resource.component && !measured(resource) && !resource.interpretation && !notesOf(resource).length;
@@ -251,7 +258,8 @@ export function results(observations, reports, find, documents, stays) {
     .flatMap((report) => list(report.resource.result).map((each) => [find(report, each), report.resource])));
   const items = withPressures(section.without('chart.left.index', standing, isIndex, nameOf)
     .flatMap((entry) => itemsOf({
-      ...entry, report: reportOf.get(entry.resource), isLate: late.has(entry.asContained ?? entry.resource), hasCancelledReport: ofCancelledReports.has(entry.asContained ?? entry.resource),
+      ...entry, report: reportOf.get(entry.resource), takenBack: takenBackOf(entry),
+      isLate: late.has(entry.asContained ?? entry.resource), hasCancelledReport: ofCancelledReports.has(entry.asContained ?? entry.resource),
     }, find, isolateOf(entry))))
     .sort((a, b) => newestFirst(a, b) || a.record.localeCompare(b.record));
   const isUnanswered = (item) => item.isHistory && !item.hasValue && !item.flag && !clinicalNotesOf(item.resource).length;

@@ -85,8 +85,12 @@ export function namesStay(entry, stay, find) {
 export const stayOf = (entry, stays, find) => stays.find((stay) => namesStay(entry, stay, find))
   ?? stays.find((stay) => stay.hospital === entry.hospital && stay.at <= entry.until && (stay.goesOn || (stay.end.when && !isBefore(stay.end, entry))));
 
+/** @type {(resource: Fhir | undefined) => boolean} */
+export const isCorrection = (resource) => ['corrected', 'amended'].includes(resource?.status);
+
 /**
  * Return the reports that were issued after the end of their stay, and their results. The discharge summary cannot have them.
+ * A corrected report repeats its unchanged results, so only those that it corrects count.
  * @param {Entry[]} entries
  * @param {Stay[]} stays
  * @param {Find} find
@@ -97,7 +101,10 @@ export function issuedAfterDischarge(entries, stays, find) {
     const stay = entry.resource.issued && stayOf(entry, stays, find);
     return stay && isBefore(stay.end, dated(string(entry.resource.issued), entry.now));
   });
-  return new Set(late.flatMap((entry) => [entry.resource, ...list(entry.resource.result).map((each) => find(entry, each))]));
+  return new Set(late.flatMap((entry) => {
+    const results = list(entry.resource.result).map((each) => find(entry, each));
+    return [entry.resource, ...results.some(isCorrection) ? results.filter(isCorrection) : results];
+  }));
 }
 
 /** @type {(entry: Entry, stay: Entry, find: Find) => boolean} A converted disposition without a visit number has the time of its stay's end. */
