@@ -186,7 +186,7 @@ def test_a_table_from_the_directory_maps_those_who_have_logged_in(logins, encodi
     table = logins.folder / "accounts.csv"
     table.write_text("Name;Old;New\r\nAna Müller;ana@SOUTH.example;7F3A\r\nOle;ole@south.example;8b2c\r\n", encoding)
 
-    done = logins.ask("login", "map", str(table), "--person-claim", "oid", "--node", "south")
+    done = logins.ask("login", "map", str(table), "--encoding", "cp1252", "--person-claim", "oid", "--node", "south")
 
     mapped = [each["mapped_to"] and each["mapped_to"]["subject"] for each in done["accounts"]]
     assert (done["mapped"], mapped) == (1, ["oid=7F3A", None])

@@ -47,7 +47,9 @@ PATIENTS = """MRN,Last name,First name,DOB,Address
 def take(network: Operated, kind: str, text: str, *more: str, encoding: str = "utf-8", exit_code: int = 0) -> Any:
     (network.folder / "table.csv").write_bytes(text.encode(encoding))
     file = str(network.folder / "table.csv")
-    return ask(network, "import", kind, file, "--system", "urn:north", *more, exit_code=exit_code)
+    return ask(
+        network, "import", kind, file, "--system", "urn:north", "--encoding", encoding, *more, exit_code=exit_code
+    )
 
 
 def look(network: Operated, who: str, patient: int, **more: Any) -> None:
