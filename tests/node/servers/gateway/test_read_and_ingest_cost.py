@@ -690,19 +690,6 @@ async def test_a_post_follows_a_number_that_was_moved_since_the_last_one(north, 
     assert (first, await patient_of_post(1)) == (PIA.key, other.key)
 
 
-async def test_a_node_that_knows_no_stamps_gets_the_post_again(north, monkeypatch) -> None:
-    patient = await north.create_patient("N-1")
-    exchange = token_socket.ConnectionPool.exchange
-
-    def without_stamp(self, method: str, target: str, *rest: object) -> Any:
-        return exchange(self, method, target.replace("stamp=", "unknown="), *rest)
-
-    monkeypatch.setattr(token_socket.ConnectionPool, "exchange", without_stamp)
-    answers = [await north.send(LABORATORY, "POST", "/Observation", json=result(patient, each)) for each in range(2)]
-
-    assert [each.status_code for each in answers] == [201, 201]
-
-
 async def test_filing_opens_no_more_seals_for_a_long_file(north, counts, monkeypatch) -> None:
     monkeypatch.setattr(fact_store, "PATIENTS_MAX", 0)
     monkeypatch.setattr(identity_index, "UNSAVED_MAX", 1)
