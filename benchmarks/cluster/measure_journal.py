@@ -1,4 +1,4 @@
-"""What the journal adds to a write and a read, beside release 0.13.2, and a feed's rate with a distant bucket.
+"""What the journal adds to a write and a read, beside release 0.13.2, and a feed's rate with a distant share.
 
 Both networks run at once and take turns, so that other load affects them alike. Home and backups share one disk.
 """
@@ -9,22 +9,23 @@ import tempfile
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
-from functools import partial
 from pathlib import Path
-from threading import Thread
+from typing import Any
 
-import trio
-
-from testnet.cluster import choose_ports
-from tests.support.delayed_link import Line
 from tests.support.mixed_load import LoadedHospital
-from tests.support.object_store import CREDENTIALS, free_port, object_store
 from tests.support.past_release import RELEASE_0_13, past_release
 from tests.support.running_network import running_network
 
 TURNS = 60
 MESSAGES = 300
-ROUND_TRIP_S = 0.01
+DISTANT_SHARE = """
+import sys, time
+if "start" in sys.orig_argv:
+    from node.hospital.backup.journal import sender
+    send = sender.send_entries
+    sender.send_entries = lambda *arguments: time.sleep(0.01) or send(*arguments)
+"""
+"""Makes each file of the journal take 10 ms longer."""
 
 
 def wait_ms(write: Callable[[int], object], number: int) -> float:
@@ -33,16 +34,16 @@ def wait_ms(write: Callable[[int], object], number: int) -> float:
     return 1000 * (time.perf_counter() - started)
 
 
-def hospital_in(stack: ExitStack, folder: Path, program: Path | None = None, **settings: object) -> LoadedHospital:
+def hospital_in(stack: ExitStack, folder: Path, **options: Any) -> LoadedHospital:
     folder.mkdir()
-    network = stack.enter_context(running_network(folder / "net", "--gateway", program=program))
-    return LoadedHospital(network, folder / "backups", **settings)
+    network = stack.enter_context(running_network(folder / "net", "--gateway", **options))
+    return LoadedHospital(network, folder / "backups")
 
 
 def compare(folder: Path) -> dict[str, dict[str, float]]:
     with ExitStack() as stack:
         hospitals = {
-            "0.13.2": hospital_in(stack, folder / "old", past_release(RELEASE_0_13).program),
+            "0.13.2": hospital_in(stack, folder / "old", program=past_release(RELEASE_0_13).program),
             "now": hospital_in(stack, folder / "new"),
         }
         medians = {}
@@ -55,24 +56,10 @@ def compare(folder: Path) -> dict[str, dict[str, float]]:
         return medians
 
 
-def delay_link(port: int, to_port: int) -> None:
-    async def relay(client: trio.SocketStream) -> None:
-        server = await trio.open_tcp_stream("127.0.0.1", to_port)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(Line(ROUND_TRIP_S / 2).carry, client, server)
-            nursery.start_soon(Line(ROUND_TRIP_S / 2).carry, server, client)
-
-    trio.run(partial(trio.serve_tcp, relay, port, host="127.0.0.1"))
-
-
 def feed_rate(folder: Path) -> dict[str, float]:
+    (folder / "sitecustomize.py").write_text(DISTANT_SHARE)
     with ExitStack() as stack:
-        stack.enter_context(object_store(store_port := free_port(), folder / "s3.log"))
-        Thread(target=delay_link, args=(port := choose_ports(1, None)[0], store_port), daemon=True).start()
-        (credentials := folder / "credentials.toml").touch(0o600)
-        credentials.write_text(CREDENTIALS)
-        bucket = {"url": "s3://records/north", "endpoint": f"http://127.0.0.1:{port}", "credentials": str(credentials)}
-        north = hospital_in(stack, folder / "distant", backup_bucket=bucket)
+        north = hospital_in(stack, folder / "distant", environment={"PYTHONPATH": str(folder)})
         waits = [wait_ms(north.send_result, next(north.numbers)) for _ in range(MESSAGES)]
         assert "only on this machine" not in north.network.log("north"), "the node has stopped waiting"
         return {"per_s": round(1000 / statistics.mean(waits), 1), "median_ms": round(statistics.median(waits), 1)}

@@ -73,7 +73,7 @@ class LoadedHospital:
             **settings,
         )
         feed = {"mllp": f"127.0.0.1:{self._port}", "mllp_authority": "NORTH", "mllp_store": ["ADT", "ORU"]}
-        file.setdefault("source", {}).update(feed)
+        file.setdefault("source", {}).update(feed, mllp_ack="received")
         self.home.config_file.write_text(tomlkit.dumps(file))
         network.restart("north")
         self._wallet.create_key("pia", "patient", passphrase=None)
