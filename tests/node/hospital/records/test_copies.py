@@ -133,7 +133,8 @@ async def test_who_gave_something_else_is_not_asked_for_ever_while_the_others_ar
 
     async def cut_short(peer: str, payload: bytes) -> bytes:
         given = COPY_ANSWER.decode(await answer(peer, payload))
-        return encode(given if isinstance(given, RecordCopyKeyResponse) else msgspec.structs.replace(given, data=b""))
+        is_ciphertext = COPY_REQUEST.decode(payload).offset == 0
+        return encode(msgspec.structs.replace(given, data=b"") if is_ciphertext else given)
 
     monkeypatch.setattr(hospitals.north.record_copies, "on_request", cut_short)
     del hospitals.east.peers.nodes["south"]
