@@ -190,14 +190,20 @@ def test_a_page_that_finishes_later_leaves_a_consent_that_she_has_given_since(ne
     assert pia.can_ben_read()
 
 
-def add_allergy(pia: Patient, name: str) -> str:
-    path = pia.network.folder / "allergy.json"
-    path.write_text(json.dumps({"resourceType": "AllergyIntolerance", "code": {"text": name}}))
-    added = pia.network.ask(
-        "record", "add", str(path), "--patient", pia.name, "--category", "allergy", "--node", "north"
-    )
+def add_resource(pia: Patient, resource: dict, category: str, node: str) -> str:
+    path = pia.network.folder.parent / f"{next(NUMBERS)}.json"
+    path.write_text(json.dumps(resource))
+    if node != "north":
+        pia.network.ask(
+            *f"consent grant --patient {pia.name} --to {node} --action correct --purpose TREAT".split(), "--node", node
+        )
+    added = pia.network.ask("record", "add", str(path), "--patient", pia.name, "--category", category, "--node", node)
     pia.network.settle()
     return str(added["record"])
+
+
+def add_allergy(pia: Patient, name: str, node: str = "north") -> str:
+    return add_resource(pia, {"resourceType": "AllergyIntolerance", "code": {"text": name}}, "allergy", node)
 
 
 def ask_to_hide(phone: Browser, allergy: str) -> None:
@@ -217,13 +223,14 @@ def test_a_page_hides_the_repeats_that_its_list_lacked_or_asks_her_to_hide_them_
     with browsing() as phone:
         pia.open_bens_row(phone)
         ask_to_hide(phone, "Latex")
-        pia.record = add_allergy(pia, "Latex")
+        # North withholds its own repeats by itself.
+        pia.record = add_allergy(pia, "Latex", "south")
         phone.press("#hiding button")
         phone.see("#said", "It is hidden")
         assert not pia.can_ben_read()
 
         ask_to_hide(phone, "Peanut")
-        pia.record = add_allergy(pia, "Peanut")
+        pia.record = add_allergy(pia, "Peanut", "south")
         phone.run(NEVER_CONFIRMS)
         phone.press("#hiding button")
         phone.see("#said", "This is not finished")
@@ -238,6 +245,30 @@ def test_a_page_hides_the_repeats_that_its_list_lacked_or_asks_her_to_hide_them_
         phone.run("location.reload()")
         phone.see("#said", "is now done")
         assert "unfinished" not in phone.run("return Object.keys(localStorage).join()")
+    assert not pia.can_ben_read()
+
+
+@LONG
+def test_a_result_is_called_hidden_only_once_each_hospitals_record_of_it_is(network):
+    pia = Patient(network)
+    pia.grant("north")
+    result = {"resourceType": "Observation", "status": "final", "code": {"text": "Ferritin"}}
+    result |= {"effectiveDateTime": "2024-01-02T07:30:00Z", "valueQuantity": {"value": 18, "unit": "ng/mL"}}
+    first, pia.record = (add_resource(pia, result, "laboratory", node) for node in ("north", "south"))
+    network.ask("consent", "exclude", "--patient", pia.name, "--record", first, "--node", "north")
+    assert pia.can_ben_read()
+
+    with browsing() as phone:
+        pia.open_bens_row(phone)
+        phone.press("nav a", "Records")
+        phone.press("#chart[aria-busy=false] a[data-section=results]")
+        phone.press("main a", "Ferritin")
+        phone.see("#result .hidden-state", "Partly hidden")
+        phone.press("#result .hidden-state .hide")
+        phone.see("#hiding", "now or later")
+        phone.press("#hiding button")
+        phone.see("#said", "It is hidden")
+
     assert not pia.can_ben_read()
 
 
