@@ -16,6 +16,7 @@ from caretrace.answers.status import NodeCondition
 from node.conditions import CONDITIONS, report_condition
 from node.formats.fhir.patient_matching import sanitise_text
 from node.formats.hl7v2.events import msh_fields_of
+from node.formats.text_extraction import decode_stored
 from node.hospital.ehr.hl7.feed_log_file import Arrival, Departure, FeedLogFile
 from node.hospital.ehr.hl7.sender_activity import WEEK_HOURS, WEEKS_KEPT, SenderActivity, count_since, local_hour
 from node.hospital.member.context import MemberContext
@@ -48,10 +49,7 @@ def describe_arrival(message: bytes, now_ms: int) -> Arrival:
 
 def _decoded(field: str) -> str:
     """Fields come byte for byte, as Latin-1. Most senders mean UTF-8."""
-    try:
-        return field.encode("latin-1").decode()
-    except UnicodeDecodeError:
-        return field
+    return decode_stored(field.encode("latin-1"))
 
 
 class FeedLogError(Exception):
