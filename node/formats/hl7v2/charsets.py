@@ -217,7 +217,9 @@ def _with_msh_18(header: bytes, encoding: str) -> bytes:
     if len(fields) < 9:  # It must not look whole afterwards.
         return header
     fields += [b""] * (_MSH_18 + 1 - len(fields))
-    fields[_MSH_18] = b"UNICODE UTF-8" if encoding == UTF_8 else encoding.upper().encode()
+    name = b"UNICODE UTF-8" if encoding == UTF_8 else encoding.upper().encode()
+    # Earlier releases have followed a stated part of ISO 8859. So it stays, and shows how they have read this sender.
+    fields[_MSH_18] = header[5:6].join((name, *re.findall(rb"\A8859/[0-9]+\Z", fields[_MSH_18])))
     return header[3:4].join(fields)
 
 

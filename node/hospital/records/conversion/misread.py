@@ -18,6 +18,7 @@ from node.hospital.records.store.derivation_table import ConversionRoleFlags
 from node.ledger.contracts.record_state import load_versions, require_record
 
 _NOT_READ_AGAIN = "an earlier release may have lost text of a message, and the chart took no corrections at the upgrade"
+_ISO_8859 = re.compile(rb"[|~]8859/([2-9]|1[013-6])\b")
 _READ_RIGHTLY = re.compile(r"[FSRETHN]|\.(?i:br|ce|fi|nf|(?:sp|in|ti) ?[+-]?[0-9]*)|X(?:(?!00)[0-7][0-9A-Fa-f])+")
 
 
@@ -38,19 +39,14 @@ def read_stored_message(components: IngestComponents, version: bytes) -> Hl7File
 
 def find_misread_message(components: IngestComponents, version: bytes) -> Iterator[bytes]:
     """The upgrade rule: yield a message whose text is now read otherwise."""
-    if (message := read_stored_message(components, version)) and was_misread(message):
+    if (message := read_stored_message(components, version)) and as_read_before(message):
         yield version
 
 
-def was_misread(message: Hl7File) -> bool:
-    """Tell whether 0.13.2 has read other text in a message."""
-    return as_read_before(message) != message.text
-
-
-def as_read_before(message: Hl7File) -> str:
-    """Return messages that say today what 0.13.2 has read in these."""
-    is_known = all(each.encoding.startswith(("utf", "iso8859", "cp1252")) for each in message.decoded)
-    text = message.text if is_known else decode_stored(message).lstrip()
+def as_read_before(message: Hl7File) -> bytes:
+    """Return messages that say today what 0.13.2 has read in these; nothing if it has read the same."""
+    part = _ISO_8859.search(message[:2048])
+    text = decode_stored(message, f"iso8859-{int(part[1])}" if part else "").lstrip()
     mark = next((segments[0][6] for segments, _ in message.messages), "\\")
 
     def as_before(found: re.Match[str]) -> str:
@@ -61,14 +57,15 @@ def as_read_before(message: Hl7File) -> str:
         return f"{mark}.br{mark}"
 
     text = re.sub(f"{re.escape(mark)}([.A-Z][\\w +-]{{0,200}}){re.escape(mark)}", as_before, text)
-    return re.sub(r"(?<=[\r\n])(?:ADD|DSC)(?=[^\w\s])", "ZZZ", text)
+    text = re.sub(r"(?<=[\r\n])(?:ADD|DSC)(?=[^\w\s])", "ZZZ", text)
+    return b"" if text == message.text else text.encode("utf-8-sig", "replace")
 
 
 def leave_gap_if_misread(components: IngestComponents, first: bytes) -> None:
     """Tell readers of a misread message that cannot be converted again now. Its next conversion ends that. Blocks."""
     message = read_stored_message(components, load_versions(components.ledger.state, first)[-1])
     table = components.held.derivations
-    if message and was_misread(message) and (row := table.find_original(first)):
+    if message and as_read_before(message) and (row := table.find_original(first)):
         types = possible_types(message, msh_components_of(message, 9)[0])
         row.gaps = sorted({*row.gaps, *(ConversionGap(each, _NOT_READ_AGAIN) for each in types)})
         table.store_original(first, row)

@@ -5,6 +5,7 @@ from unittest.mock import patch
 import pytest
 
 from node.formats.hl7v2 import parser
+from node.formats.hl7v2.charsets import with_encoding
 from node.hospital.member import stored_records
 from node.hospital.records.conversion import upgrade
 from node.hospital.records.conversion.planning import reread
@@ -60,6 +61,14 @@ async def store_as_0_13_2(town, *names):
         return await town.ingest(hl7_message("ADT^A60", *(f"IAM|1|DA|^{name}" for name in names)))
 
 
+async def restrict(town, restriction, allergy):
+    record = await town.record_of("AllergyIntolerance", allergy)
+    if restriction == "erased":
+        await town.erase(record)
+    else:
+        town.exclude(records=(record,))
+
+
 async def test_dropped_text_comes_back_and_other_messages_are_left_alone(town):
     await store_as_0_13_2(town, WHOLE)
     await store_as_0_13_2(town, r"Latex \T\ kiwi")
@@ -76,11 +85,7 @@ async def test_dropped_text_comes_back_and_other_messages_are_left_alone(town):
 @pytest.mark.parametrize("others", [(), (r"NUTS\SOY\EGG",)], ids=["one fact changes", "two facts change"])
 async def test_the_right_text_opens_no_restricted_fact(town, restriction, others):
     original = await store_as_0_13_2(town, WHOLE, "Latex", *others)
-    record = await town.record_of("AllergyIntolerance", CUT)
-    if restriction == "erased":
-        await town.erase(record)
-    else:
-        town.exclude(records=(record,))
+    await restrict(town, restriction, CUT)
 
     await start_upgraded(town)
     await town.north.conversions.convert(original, again=True)
@@ -92,7 +97,7 @@ async def test_if_it_is_not_clear_which_fact_is_the_restricted_one_the_old_recor
     await store_as_0_13_2(town, WHOLE, r"NUTS\SOY\EGG")
     town.exclude(records=(await town.record_of("AllergyIntolerance", CUT),))
 
-    with patch.object(reread, "as_read_before", return_value=""):
+    with patch.object(reread, "as_read_before", return_value=b"MSH"):
         await start_upgraded(town)
 
     assert await town.search("AllergyIntolerance") == ["NUTS\nEGG"]
@@ -107,3 +112,35 @@ async def test_a_chart_that_takes_no_records_keeps_its_fact_beside_a_gap(town):
 
     await town.north.conversions.convert(original, again=True)
     assert await town.search("AllergyIntolerance") == [WHOLE]
+
+
+@pytest.mark.parametrize("restriction", ["excluded", "erased"])
+@pytest.mark.parametrize("is_converted_again", [False, True], ids=["before the upgrade's job", "after it"])
+async def test_a_new_message_with_the_right_text_opens_no_restricted_fact(town, restriction, is_converted_again):
+    await store_as_0_13_2(town, WHOLE)
+    await restrict(town, restriction, CUT)
+    if is_converted_again:
+        await start_upgraded(town)
+
+    await town.ingest(hl7_message("ADT^A60", f"IAM|1|DA|^{WHOLE}", "IAM|2|DA|^Latex"))
+
+    assert await town.search("AllergyIntolerance") == ["Latex"]
+
+
+@pytest.mark.parametrize("restriction", ["excluded", "erased"])
+@pytest.mark.parametrize(
+    ("stated", "encoding", "garbled"),
+    [("", "cp1250", "Jad ¿mii"), ("", "iso8859-2", "Jad ¿mii"), ("8859/4", "cp1250", "Jad ŋmii")],
+)
+async def test_naming_a_senders_true_encoding_opens_no_restricted_fact(town, restriction, stated, encoding, garbled):
+    def allergies(*names):
+        text = hl7_message("ADT^A60", *(f"IAM|1|DA|^{name}" for name in names)).decode()
+        header, rest = text.split("\r", 1)
+        return f"{header}{'|' * (17 - header.count('|'))}{stated}\r{rest}".encode(encoding)
+
+    await town.ingest(with_encoding(allergies("Jad żmii"), stated.replace("8859/", "iso8859-") or "cp1252"))
+    await restrict(town, restriction, garbled)
+
+    await town.ingest(with_encoding(allergies("Jad żmii", "Żyto"), encoding))
+
+    assert await town.search("AllergyIntolerance") == ["Żyto"]

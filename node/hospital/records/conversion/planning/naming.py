@@ -8,7 +8,6 @@ from node.formats.conversion.facts import ClinicalFact, Conversion
 from node.formats.conversion.originals import assign_fact_ids, former_names_of, possible_former_names
 from node.hospital.records.conversion.plan import digest_sender
 from node.hospital.records.conversion.planning.deliveries import build_delivery
-from node.hospital.records.conversion.planning.reread import keep_restricted_names
 from node.hospital.records.conversion.planning.workspace import PlanningWorkspace
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.request import IngestComponents
@@ -28,8 +27,7 @@ def name_facts(workspace: PlanningWorkspace, conversion: Conversion, scope: str)
             if same := _find_same_stay(workspace, keys) if fact.stay else find_repeated(workspace, keys, sender, taken):
                 names[fact] = same
                 taken.add(same)
-    keep_restricted_names(workspace, conversion, names, scope)
-    return names
+    return {fact: workspace.kept_names.get(name, name) for fact, name in names.items()}
 
 
 def _find_former_names(

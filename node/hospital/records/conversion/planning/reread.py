@@ -3,7 +3,7 @@
 A fact without a code is named by its text. With the right text it would become a new record, and the old one would be
 withdrawn. But a patient's exclusion or erasure, and a person's correction, belong to the old record. So such a fact
 keeps its old name, and becomes a new version. If it is not clear which fact that is, the old records stay as they
-are, and the new facts are a gap.
+are, and the new facts are a gap. The same holds for a new message that repeats the fact.
 
 Example: 0.13.2 has stored "PENICILLIN CODEINE", and the patient has excluded that record. The message says SULFA too.
 The excluded record gets the whole text, and stays excluded.
@@ -12,10 +12,12 @@ The excluded record gets the whole text, and stays excluded.
 from collections import defaultdict
 
 from caretrace.protocol.ids import IdKind
+from node.formats.analysis.contents import starts_like_hl7v2
 from node.formats.conversion.facts import ClinicalFact, Conversion
 from node.formats.conversion.originals import assign_fact_ids, convert_cda_or_hl7v2
+from node.formats.hl7v2.charsets import Hl7File
 from node.hospital.records.conversion.later_labels import has_gained_labels
-from node.hospital.records.conversion.misread import as_read_before, read_stored_message, was_misread
+from node.hospital.records.conversion.misread import as_read_before
 from node.hospital.records.conversion.planning.workspace import PlanningWorkspace
 from node.hospital.records.store.derivation_table import ConversionRoleFlags
 from node.ledger.contracts.entries import RECORDS
@@ -24,27 +26,29 @@ _WITHHELD = "a part of a message is not shared, because it may repeat a record t
 
 
 def keep_restricted_names(
-    workspace: PlanningWorkspace, conversion: Conversion, names: dict[ClinicalFact, str], scope: str
+    workspace: PlanningWorkspace, named: list[tuple[Conversion, dict[ClinicalFact, str]]], content: bytes, scope: str
 ) -> None:
-    """Change the names and the facts of a message, so that its new text opens nothing."""
-    if conversion.format != "hl7v2" or not (gone := _stated_before(workspace) - {*names.values()}):
+    """Change the names and the facts of a file's messages, so that their text opens nothing."""
+    if not (starts_like_hl7v2(content) and (earlier := as_read_before(Hl7File.of(content)))):
         return
-    message = read_stored_message(workspace.components, workspace.newest)
-    if message is None or not was_misread(message):
+    before = _names_by_type(earlier, workspace, scope)
+    stated = _stated_before(workspace)
+    gone = stated.union(*before.values()).difference(*(names.values() for _, names in named))
+    if not (restricted := {each for each in gone if _is_restricted(workspace, workspace.chart.named(each))}):
         return
-    now = _names_by_type(message, workspace, scope)
-    before = _names_by_type(as_read_before(message).encode("utf-8-sig", "replace"), workspace, scope)
-    gone = gone.difference(*now.values())  # A file may have further messages.
+    now = _names_by_type(content, workspace, scope)
     # Both readings have their facts in the order of the segments.
     alike = (kind for kind in now if len(now[kind]) == len(before[kind]))
     today = {old: new for kind in alike for old, new in zip(before[kind], now[kind], strict=True)}
-    restricted = {each for each in gone if _is_restricted(workspace, workspace.chart.named(each))}
+    restricted.difference_update(*now.values())  # An earlier step has dropped these.
     if restricted <= today.keys():
-        kept = {today[each]: each for each in restricted}
-        names |= {fact: kept[name] for fact, name in names.items() if name in kept}
+        workspace.kept_names = {today[each]: each for each in restricted}
+        for _, names in named:
+            names |= {fact: workspace.kept_names.get(name, name) for fact, name in names.items()}
         return
-    _withhold(conversion, names, {each for each in conversion.facts if not workspace.chart.named(names[each])})
-    for name in gone:
+    for conversion, names in named:
+        _withhold(conversion, names, {each for each in conversion.facts if not workspace.chart.named(names[each])})
+    for name in (gone & stated).difference(*now.values()):
         workspace.histories[name].statements = [*workspace.earlier_statements[name]]
 
 

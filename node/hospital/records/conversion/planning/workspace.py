@@ -123,6 +123,8 @@ class PlanningWorkspace:
         self.cancelled_results = dict[ClinicalFact, tuple[SourceFactStatement, LabOrder]]()
         self.order_changes = dict[ClinicalFact, SourceFactStatement]()
         self.statements = dict[ClinicalFact, SourceFactStatement]()
+        # By a fact's own name: that of the restricted record in which an earlier release has garbled it (``reread``).
+        self.kept_names = dict[str, str]()
         # The names of the results that ``other_times`` has compared with others.
         self.compared_by_time = set[str]()
         # By version: the conversions of an original; none if it must not be quoted.
