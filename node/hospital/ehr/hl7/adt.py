@@ -33,7 +33,8 @@ from typing_extensions import override
 
 from caretrace.keys.did import encode_did
 from node.formats.fhir.patient_matching import is_placeholder_identifier, sanitise_text, traits_of
-from node.formats.hl7v2.events import Hl7Event, Hl7Identifier, Hl7Patient
+from node.formats.hl7v2.charsets import Hl7File
+from node.formats.hl7v2.events import Hl7Event, Hl7Identifier, Hl7Patient, parse_hl7_event
 from node.hospital.ehr.fhir.sync import ChartSynchroniser
 from node.hospital.ehr.hl7.announcements import mark_announced
 from node.hospital.ehr.hl7.errors import INVALID, NO_MRN, Hl7MessageError, report_feed_problem
@@ -48,6 +49,7 @@ from node.hospital.member.workers import SingleJobWorker
 from node.hospital.people import mpi
 from node.hospital.people.mpi_store import MRN_TYPE, find_chart_by_mrns
 from node.hospital.people.unclaimed import PatientRegistrationError
+from node.hospital.records.conversion.misread import as_read_before
 from node.hospital.records.ingest.planner import IngestError
 from node.hospital.records.labels.service import LabelKeyUnavailableError
 from node.settings.config import Config
@@ -129,12 +131,27 @@ class AdtHandler:
         """
         event = notice.event if notice.kind == "ADT" else ""
         subjects = [await self._read_subject(notice, event, each) for each in notice.subjects]
+        if not all(each.report.person.name.isascii() for each in subjects):
+            await self._correct_misread_names(subjects, message)
         for subject in subjects:
             update_index = partial(self._update_index, notice, subject, subjects)
             await self.visits.follow(notice, subject, subjects.index(subject), update_index)
             if self._synchroniser.kinds and (chart := await self._index.chart_of(*subject.mrns)):
                 await self._follow_news(notice, message, chart)
         return await self._store.store_message(message, notice, [(each.mrns, each.report) for each in subjects])
+
+    async def _correct_misread_names(self, subjects: Sequence[MessageSubject], message: bytes) -> None:
+        """Replace a stored name that is an earlier reading of these very bytes. It would look like another person's."""
+        store = self._index.store
+        for subject, before in zip(subjects, await in_thread(_misread_patients, message), strict=False):
+            garbled = self.report_of("", before).person.version
+            right = subject.report.person
+            for mrn in (*subject.mrns, *subject.former):
+                entry = await in_thread(store.load, mrn)
+                if entry.chart and entry.person.version == garbled != right.version and not entry.state.hold:
+                    mrns = await in_thread(store.mrn_index.mrns_of, entry.chart)
+                    await store.mrn_index.learn(entry.chart, mrns, traits_of([right.resource()]))
+                    await self._index.confirm_person(mrn, replace(entry.person, given=right.given, family=right.family))
 
     async def _read_subject(self, notice: Hl7Event, event: str, stated: Hl7Patient) -> MessageSubject:
         charts = {each: await self._index.chart_of(each) for each in self.own_mrns(stated.identifiers)}
@@ -273,6 +290,14 @@ class AdtHandler:
         mrns = await self._synchroniser.mrns_of(chart)
         traits = traits_of([subject.stated.resource])
         return bool(await self._index.store.mrn_index.differences(chart, mrns, traits))
+
+
+def _misread_patients(message: bytes) -> Sequence[Hl7Patient]:
+    """Return the patients as 0.13.2 has read them; none if it has read the same, or has refused the message."""
+    try:
+        return parse_hl7_event(earlier).subjects if (earlier := as_read_before(Hl7File.of(message))) else ()
+    except ValueError:
+        return ()
 
 
 class AdtCleanupWorker(SingleJobWorker):

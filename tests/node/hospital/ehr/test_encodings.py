@@ -145,6 +145,30 @@ async def test_a_message_that_contradicts_its_encoding_is_a_gap_until_the_settin
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("first", ["ADT^A08", "ADT^A60", "ORU^R01"])
+@pytest.mark.parametrize(
+    ("encoding", "name"), [("windows-1250", "Wałęsa^Małgorzata"), ("windows-1251", "Иванова^Ольга")]
+)
+async def test_a_name_that_was_misread_is_corrected_by_the_next_message_and_holds_no_mrn(town, encoding, name, first):
+    town.town.vote_for_treatments()
+    await town.start(**FEED, registers=True, sender_encodings={"LAB": "utf-8, windows-1252"})
+    person = f"902^^^NORTH&2.999.1&ISO^MR||{name}||19420506|F"
+    await receive(town, message("PV1|1|I", person=person, kind="ADT^A01").encode(encoding))
+    chart = town.north.mrn_index.owner(f"{SYSTEM}|902")
+
+    await town.start(**FEED, registers=True, sender_encodings={"LAB": encoding})
+    content = ("OBR|1||7|K^Potassium", "OBX|1|NM|K^Potassium||4.1||||||F") if "ORU" in first else ("AL1|1|DA|^Latex",)
+    assert await receive(town, message(*content, person=person, kind=first).encode(encoding)) == "AA"
+
+    known = town.north.patient_search.names.by_did(chart).person
+    assert f"{known.family}^{known.given}" == name
+    assert town.north.ehr.inbox.outcomes == {"stored": 1}
+
+    twin = person.replace(name, f"{name.partition('^')[0]}^Ewa")
+    assert await receive(town, message("AL1|1|DA|^Kiwi", person=twin, kind="ADT^A08").encode(encoding)) == "AE"
+
+
+@pytest.mark.slow
 async def test_a_parked_message_protects_its_patient_at_once(town):
     await receive(town, message(f"PD1{'|' * 12}Y", "NTE|1||Müller", kind="ADT^A08").encode("cp1252"))
 
@@ -184,6 +208,7 @@ def test_stating_an_encoding_changes_only_msh_18_so_that_a_resend_is_recognised(
     assert stored == allergy("Nüsse", charset="CP1252").encode("cp1252")
     assert message_content_digest(stored) == message_content_digest(sent)
     assert parse_hl7_event(stored).fingerprint == parse_hl7_event(sent).fingerprint
+    assert b"|CP1250~8859/2\r" in with_encoding(allergy("Śledź", charset="8859/2").encode("cp1250"), "windows-1250")
     assert with_encoding(plain := allergy("Latex").encode(), "windows-1252") == plain
 
 
