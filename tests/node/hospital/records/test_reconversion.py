@@ -61,8 +61,8 @@ async def store_as_0_13_2(town, *names):
         return await town.ingest(hl7_message("ADT^A60", *(f"IAM|1|DA|^{name}" for name in names)))
 
 
-async def restrict(town, restriction, allergy):
-    record = await town.record_of("AllergyIntolerance", allergy)
+async def restrict(town, restriction, text, kind="AllergyIntolerance"):
+    record = await town.record_of(kind, text)
     if restriction == "erased":
         await town.erase(record)
     else:
@@ -144,3 +144,18 @@ async def test_naming_a_senders_true_encoding_opens_no_restricted_fact(town, res
     await town.ingest(with_encoding(allergies("Jad żmii", "Żyto"), encoding))
 
     assert await town.search("AllergyIntolerance") == ["Żyto"]
+
+
+@pytest.mark.parametrize("restriction", ["excluded", "erased"])
+async def test_a_result_that_is_sent_again_with_its_right_name_stays_restricted(town, restriction):
+    def report(*more):
+        order = "OBR|1||77|^Panel|||20260301080000"
+        return hl7_message("ORU^R01", order, r"OBX|1|NM|^HBS\AG\Titre||4||||||F", *more)
+
+    with patch.object(parser, "_FORMATTING", "[A-Z]{2,}"):
+        await town.ingest(report())
+    await restrict(town, restriction, "HBS\nTitre 4", "Observation")
+
+    await town.ingest(report("OBX|2|NM|^Sodium||140||||||F"))
+
+    assert await town.search("Observation") == ["Sodium 140"]
