@@ -5,6 +5,7 @@ from collections.abc import Hashable, Iterator, Sequence
 from typing import NamedTuple
 
 from caretrace.clinical.extracts import Resource, codes_at_paths, codes_of, is_disputed, values_at_paths
+from node.formats.conversion.same_fact import RESULT, Statement, compare_statements, read_statement
 from node.formats.fhir.elements import FhirError, parse_span_ms
 
 _TIMES = (
@@ -25,12 +26,16 @@ class Listing(NamedTuple):
 
 
 class StatedFact(NamedTuple):
-    """An extract, with its record's exact ``time``. ``original`` is empty unless it was converted from one."""
+    """An extract, with its record's exact ``time``. ``original`` is empty unless it was converted from one.
+
+    ``result`` is what it says, if it is a result.
+    """
 
     extract: Resource
     time: int | str
     original: bytes
     listing: Listing | None = None
+    result: Statement | None = None
 
 
 def exact_time(source: Resource) -> int | str:
@@ -42,6 +47,14 @@ def exact_time(source: Resource) -> int | str:
         return text
 
 
+def read_result(extract: Resource, source: Resource) -> Statement | None:
+    """Return what a result says to a study: the extract's codes and units, with its record's time and sender."""
+    if extract["resourceType"] != RESULT:
+        return None
+    exact = {name: each for name, each in source.items() if name == "meta" or name.startswith("effective")}
+    return read_statement({name: each for name, each in extract.items() if not name.startswith("effective")} | exact)
+
+
 def without_repeats(facts: Sequence[StatedFact]) -> list[Resource]:
     """Return the extracts in their order, without the converted ones that another record repeats or updates.
 
@@ -50,15 +63,32 @@ def without_repeats(facts: Sequence[StatedFact]) -> list[Resource]:
     if not any(each.original for each in facts):
         return [each.extract for each in facts]
     groups = defaultdict[Hashable, list[StatedFact]](list)
-    for fact in _without_earlier_states(facts):
+    for fact in _without_earlier_states([each for each in facts if not each.result]):
         groups[_identity(fact)].append(fact)
     kept = set[int]()
-    for same in groups.values():
+    for same in (*groups.values(), *_group_results(facts)):
         # Keep as many as one original has. The records that were not converted count as one original.
         count = max(Counter(each.original for each in same).values())
         kept.update(map(id, sorted(same, key=_preference, reverse=True)[:count]))
     reports = {_subject(each) for each in facts if each.extract["resourceType"] == "DiagnosticReport"}
     return [each.extract for each in facts if id(each) in kept and not _is_text_of_report(each, reports)]
+
+
+def _group_results(facts: Sequence[StatedFact]) -> Iterator[list[StatedFact]]:
+    """Yield the twins among the results. One original states each result once."""
+    by_value = defaultdict[Hashable, list[dict[bytes, StatedFact]]](list)
+    for fact in facts:
+        if not (said := fact.result):
+            continue
+        groups = by_value[said.codes, said.minute or said.day, said.value, _status(fact.extract)]
+        free = (group for group in groups if fact.original not in group)
+        fitting = (
+            one for one in free if all(each.result and compare_statements(said, each.result) for each in one.values())
+        )
+        if (group := next(fitting, None)) is None:
+            groups.append(group := {})
+        group[fact.original] = fact
+    return ([*group.values()] for groups in by_value.values() for group in groups)
 
 
 def _without_earlier_states(facts: Sequence[StatedFact]) -> Iterator[StatedFact]:
@@ -104,9 +134,16 @@ def _identity(fact: StatedFact) -> Hashable:
     kind = extract["resourceType"]
     if kind == "Encounter":
         return kind, extract["id"]
-    status = "final" if extract.get("status") in _REPORTED else extract.get("status")
-    statuses = (status, extract.get("doNotPerform"), *codes_at_paths(extract, "clinicalStatus", "verificationStatus"))
+    statuses = (
+        _status(extract),
+        extract.get("doNotPerform"),
+        *codes_at_paths(extract, "clinicalStatus", "verificationStatus"),
+    )
     return _occurrence(fact), statuses, _frozen(_results(extract))
+
+
+def _status(extract: Resource) -> Hashable:
+    return "final" if extract.get("status") in _REPORTED else extract.get("status")
 
 
 def _subject(fact: StatedFact) -> Hashable:

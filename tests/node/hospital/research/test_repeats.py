@@ -1,18 +1,37 @@
 import pytest
 
-from node.hospital.research.repeats import Listing, StatedFact, without_repeats
+from node.formats.fhir.extensions import DERIVED_SYSTEM
+from node.hospital.research.repeats import Listing, StatedFact, read_result, without_repeats
 from tests.support.study_resources import HL7, LOINC, concept, diagnosis
 
 FLAGS = "http://terminology.hl7.org/CodeSystem/v3-ObservationInterpretation"
+
+
+def stated(results, sources):
+    """Each result has an original of its own."""
+    records = (
+        {"effectiveDateTime": "2026-03-01", "meta": {"tag": [{"system": DERIVED_SYSTEM, "code": each}]}}
+        for each in sources
+    )
+    pairs = enumerate(zip(results, records, strict=True))
+    return [
+        StatedFact(each, "2026-03-01", bytes([number]), result=read_result(each, record))
+        for number, (each, record) in pairs
+    ]
 
 
 def test_susceptibilities_that_differ_only_in_their_flag_are_no_repeats():
     ampicillin = {"resourceType": "Observation", "status": "final", "code": concept(LOINC, "18864-9")}
     results = [ampicillin | {"interpretation": [concept(FLAGS, flag)]} for flag in "SRR"]
 
-    facts = [StatedFact(each, "2026-03-01", bytes([message])) for message, each in enumerate(results)]
+    assert without_repeats(stated(results, ("ccda",) * 3)) == results[:2]
 
-    assert without_repeats(facts) == results[:2]
+
+@pytest.mark.parametrize(("sources", "count"), [("hl7v2 ccda", 1), ("hl7v2 hl7v2", 2), ("ccda hl7v2 hl7v2", 2)])
+def test_two_equal_results_of_one_laboratory_are_no_repeats(sources, count):
+    potassium = {"resourceType": "Observation", "code": concept(LOINC, "2823-3"), "valueQuantity": {"value": 4}}
+
+    assert len(without_repeats(stated([{**potassium} for _ in sources.split()], sources.split()))) == count
 
 
 JANUARY = Listing("north", frozenset(), issued_s=1)
