@@ -148,8 +148,8 @@ class Chart:
         query = {"identifier": f"{URI_SYSTEM}|{encode_did(PIA.key)}"}
         bundle = await self.town.town.gateway.ask("ito", "GET", "/Patient/$summary", params=query)
         rows = (row for each in bundle["entry"][0]["resource"]["section"] for row in narrative_rows(each))
-        current = (row for row in rows if "ancel" not in row.heading + row.status and "4.2" not in row.details)
-        in_summary = [row.has_warning for row in current if "6.1" in row.details]
+        current = (row for row in rows if "ancel" not in row.heading + row.status)
+        in_summary = [row.has_warning for row in current if "6.1" in row.details.partition("Replaces")[0]]
 
         records = [
             {"record": each["id"], "custodian": self._custodian(each["id"]), "content": json.dumps(each)}
