@@ -159,3 +159,19 @@ async def test_a_result_that_is_sent_again_with_its_right_name_stays_restricted(
     await town.ingest(report("OBX|2|NM|^Sodium||140||||||F"))
 
     assert await town.search("Observation") == ["Sodium 140"]
+
+
+@pytest.mark.parametrize("restriction", ["excluded", "erased"])
+async def test_a_restricted_file_stays_so_when_it_is_imported_again_with_its_encoding(town, restriction):
+    sent = hl7_message("ADT^A60", "IAM|1|DA|^Nüsse").decode().encode("cp1252")
+    with patch("node.hospital.records.ingest.service.find_encoding_fault", return_value=""):
+        original = await town.ingest(sent)
+    if restriction == "erased":
+        await town.erase(original)
+    else:
+        town.exclude(records=(original,))
+
+    (made,) = await town.ingest_together([with_encoding(sent, "windows-1252")])
+
+    assert "which the patient has excluded or erased" in made.why
+    assert await town.search("AllergyIntolerance") == []
