@@ -59,7 +59,7 @@ def network_with_feeds(release: str, folder: Path) -> Iterator[tuple[RunningNetw
         await_charts(old)
         for hospital in hospitals:
             hospital.admit()
-        read_in_both_directions(*hospitals)
+        await_charts(old)
         yield old, hospitals
 
 
