@@ -128,7 +128,7 @@ class Sender:
         try:
             self._check_folder()
             name = file_name(self._chain, self._sent + 1)
-            count = send_entries(self._folder, bucket, name, self._spool.oldest(synced))
+            count = send_entries(self._folder, bucket, name, self._spool.oldest(self._sent + 1, synced))
         except OldCopyError:
             with self._changed:
                 self.is_old_copy = True

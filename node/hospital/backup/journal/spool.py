@@ -105,12 +105,12 @@ class Spool:
             file.execute("INSERT INTO entries VALUES (?, ?)", (number, encrypted))
             file.execute("UPDATE state SET last = ?, settled = ?", (number, settled))
 
-    def oldest(self, last: int) -> list[bytes]:
-        """Return the entries for the next file, up to a number."""
+    def oldest(self, first: int, last: int) -> list[bytes]:
+        """Return the entries for the next file, between two numbers."""
         entries = []
         size_bytes = 0
-        query = "SELECT encrypted FROM entries WHERE number <= ? ORDER BY number"
-        with self._lock, closing(self._file.execute(query, (last,))) as rows:
+        query = "SELECT encrypted FROM entries WHERE number BETWEEN ? AND ? ORDER BY number"
+        with self._lock, closing(self._file.execute(query, (first, last))) as rows:
             while size_bytes < CHUNK_BYTES and (row := rows.fetchone()):
                 entries.append(row[0])
                 size_bytes += len(row[0])

@@ -1,17 +1,21 @@
 """A restore is the newest backup plus the journal. Real stores, files and backups, without a network."""
 
 import errno
+import hmac
 import os
 import shutil
 import sqlite3
 import tracemalloc
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
+from hashlib import sha256
 from pathlib import Path
 from threading import Event, Thread
 from time import time_ns
 
+import pyrage
 import pytest
+from msgspec import msgpack
 
 from caretrace.keys.keyfile import create_key_file, load_key_file, new_secrets
 from node.hospital.backup.backups import RestoredHome, adopt_predecessor_backup, verify_decryption
@@ -272,6 +276,23 @@ def test_writes_go_on_while_the_share_is_full(north: North) -> None:
     north.assert_restores_whole()
 
 
+def test_entries_that_stay_in_the_spool_after_an_error_are_not_sent_again(
+    north: North, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> None:
+        raise sqlite3.OperationalError("disk I/O error")
+
+    with north.running() as journal:
+        with monkeypatch.context() as patch:
+            patch.setattr(spool.Spool, "remove_sent", fail)
+            north.store.change({"name-01": b"a"})
+            until(lambda: journal.problem)
+        until(lambda: journal.is_sending)
+        north.store.change({"name-02": b"b"})
+
+    north.assert_restores_whole()
+
+
 @contextmanager
 def hanging(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     is_back, send = Event(), sender.send_entries
@@ -383,6 +404,42 @@ def test_a_restore_stops_at_a_bad_file_and_names_it(north: North, damage: object
     assert bad.name in restored.point.gap
     assert said in restored.point.gap
     assert rows_in(home) & {"before-01", "after-01", "forged-01"} == {"before-01"}
+
+
+def test_a_file_that_follows_the_specification_is_replayed(north: North) -> None:
+    with north.running():
+        with SCHEMA.transaction(north.events) as file:
+            file.execute("INSERT INTO keyed VALUES ('old', 1)")
+        PrivateFolder(north.home.logins_folder).write("gone", b"x")
+    first = int(north.files()[-1].name) + len(decode_file(north.files()[-1].read_bytes()))
+    changes = [
+        ["store", "datakeys/caretrace.keys", {"name-01": b"a", "first-01": None}],
+        ["sql", "trade/events.db", [["keyed", msgpack.encode(["old"]), msgpack.encode(["new", 2])]]],
+        ["tombstones", "home/tombstones.db", "south", [b"tombstone"]],
+        ["file", "home/logins/lines", 0, b"one", True],
+        ["append", "home/logins/lines", 3, b"two"],
+        ["remove", "home/logins/gone"],
+        ["remove", "home/logins/lines"],
+        ["void", first + 6],
+        None,
+    ]
+    entries = []
+    for number, change in enumerate(changes, first):
+        entry = msgpack.encode([1234, False, change])
+        tag = hmac.digest(load_chain(north.home).secret, b"entry %d\n%b" % (number, entry), "sha256")
+        entries.append(pyrage.encrypt(tag + entry, [north.identity.to_public()]))
+    listed = msgpack.encode(entries)
+    north.files()[0].with_name(f"{first:016}").write_bytes(b"caretrace.journal/1\n" + sha256(listed).digest() + listed)
+
+    restored, home = north.restored()
+
+    assert (restored.point.until_ms, restored.point.gap) == (1234, "")
+    assert rows_in(home) & {"name-01", "first-01"} == {"name-01"}
+    with SCHEMA.transaction(home.path / "trade" / "events.db") as file:
+        assert file.execute("SELECT * FROM keyed").fetchall() == [("new", 2)]
+    assert TombstoneFile(home.path).of("south") == [b"tombstone"]
+    assert (home.logins_folder / "lines").read_bytes() == b"onetwo"
+    assert not (home.logins_folder / "gone").exists()
 
 
 def test_an_entry_cannot_write_outside_the_home(north: North, tmp_path: Path) -> None:
