@@ -29,6 +29,8 @@ spec:
             - {name: CARETRACE_HOME, value: /data}
             # Kubernetes gives the volume and the secret to this group.
             - {name: CARETRACE_PRIVATE_GROUP, value: "10001"}
+            # Without this, a node that makes no backups takes no patient data.
+            - {name: CARETRACE_SECOND_PLACE, value: replicated}
             - {name: CARETRACE_HTTP_TCP, value: "0.0.0.0:8101"}
             - {name: CARETRACE_HTTP_URL, value: "https://caretrace.north.example"}
             - {name: CARETRACE_HTTP_PROXIES, value: 10.244.0.0/16}
