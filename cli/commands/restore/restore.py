@@ -52,9 +52,10 @@ from node.hospital.backup.sets import (
 )
 from node.settings.home import Home, load_config
 
-_FILL_GAP = """\
+_GAP_PAGE = "docs/operating/repair.md, Fill a gap after a restore"
+_FILL_GAP = f"""\
 Before staff use the node, enter its recalls, implants, opt-outs and changes of settings again:
-  docs/operating/repair.md, Fill a gap after a restore"""
+  {_GAP_PAGE}"""
 _LOST_RESTRICTIONS = """\
 A reopening also drops the restrictions after its block. Repeat yours before staff use the node:
   revocations of staff: until then, they can read again (practitioner revoke)
@@ -193,9 +194,9 @@ def _describe_point(home: Home) -> str:
     has = f"It has every write up to {point.until}."
     if point.gap:
         return f"{has}\nTHERE IS A GAP after that: {point.gap}.\n{_FILL_GAP}"
-    if point.is_confirmed:
-        return f"{has} Nothing that it has acknowledged is lost."
-    return f"{has} The node will ask the other members whether it had later ones."
+    # They cannot know of a node that went on without them.
+    members = "The members know of no later one." if point.is_confirmed else "The members have not confirmed that yet."
+    return f"{has} {members}\nIf the lost machine has worked after that time, there is a gap: {_GAP_PAGE}"
 
 
 def _point_of(home: Home) -> RestorePoint:

@@ -158,6 +158,25 @@ def test_care_goes_on_without_the_share_and_a_restore_from_it_names_the_gap(tmp_
 
 
 @pytest.mark.long
+def test_a_restore_from_an_older_copy_of_the_backups_names_the_gap(tmp_path):
+    with hospital(tmp_path) as north:
+        north.network.ask("stop", *north.at_home)
+        shutil.copytree(north.backups, tmp_path / "offline")
+        north.network.start("north")
+        pause(11)
+        north.network.kill("west")  # Each block now needs the vote of north.
+        north.write_each_kind()
+        north.network.start("west")
+        lose_machine(north)
+        shutil.rmtree(north.backups)
+        (tmp_path / "offline").rename(north.backups)
+
+        restore(north)
+
+        assert "the node still voted at" in read_restore_point(north.home).gap
+
+
+@pytest.mark.long
 def test_care_goes_on_while_the_bucket_hangs_and_a_restore_from_it_names_the_gap(tmp_path):
     with hospital_with_bucket(tmp_path) as (north, server):
         server.process.send_signal(signal.SIGSTOP)
