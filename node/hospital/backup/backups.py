@@ -207,7 +207,7 @@ def create_backup(
         gone += _expire(
             backups, expired_backup_sets(names, now - oldest).union(sets_to_thin_out(names, now) if thins else ())
         )
-        expire_journal(backups)
+        expire_journal(home, backups)
         unreadable = find_unreadable_sets(backups)
         left = (each for each in overwritten if Path(each).stem not in unreadable and (backups.folder / each).exists())
         damage = unreadable | {each: _OVERWRITTEN for each in left if not is_file_intact(backups, each)}

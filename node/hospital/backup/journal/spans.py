@@ -99,9 +99,11 @@ def _is_destination(home: Home, state: ChainState, backups: BackupFolder) -> boo
     return home.resolve(state.folder).resolve() == backups.folder.resolve()
 
 
-def expire_journal(backups: BackupFolder) -> None:
+def expire_journal(home: Home, backups: BackupFolder) -> None:
     """Remove the files that neither the newest backup nor one of the hour before it needs."""
     needed = _first_needed(backups)
+    if chain := load_chain(home):
+        needed.setdefault(chain.name, 0)  # It has begun during this backup. The next one needs its last entries.
     for folder in (backups.folder / JOURNAL_FOLDER).glob("[0-9a-f]" * 16):
         numbers = [*file_numbers(backups.folder, folder.name)]
         for number in _unneeded(numbers, needed.get(folder.name)):
@@ -109,7 +111,7 @@ def expire_journal(backups: BackupFolder) -> None:
         if folder.name not in needed:
             for part in folder.glob(".*.part"):
                 part.unlink(missing_ok=True)
-            with suppress(OSError):  # A node may have begun this chain during the backup.
+            with suppress(OSError):  # A node may have begun this chain just now.
                 folder.rmdir()
 
 
@@ -119,6 +121,7 @@ def expire_journal_in_bucket(backups: BackupFolder, bucket: "S3Bucket", names: I
     chains = dict[str, dict[int, str]]()
     for found in filter(None, map(JOURNAL_FILE.match, names)):
         chains.setdefault(found[1], {})[int(found[2])] = found[0]
+    needed |= {chain: 0 for chain in chains.keys() - needed if any(file_numbers(backups.folder, chain))}
     bucket.delete([files[each] for chain, files in chains.items() for each in _unneeded([*files], needed.get(chain))])
 
 

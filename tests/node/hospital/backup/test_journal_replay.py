@@ -18,6 +18,7 @@ import pytest
 from msgspec import msgpack
 
 from caretrace.keys.keyfile import create_key_file, load_key_file, new_secrets
+from node.hospital.backup import backups
 from node.hospital.backup.backups import RestoredHome, adopt_predecessor_backup, verify_decryption
 from node.hospital.backup.journal import sender, spans, spool, writer
 from node.hospital.backup.journal.entries import Chain, Entry, decode_file, encode_file, load_chain
@@ -214,6 +215,27 @@ def test_a_new_chain_asks_for_its_backup_only_after_the_changes_of_the_old_one(n
             journal.begin_again("a test")
             assert journal.chain_without_backup is None
         until(lambda: journal.chain_without_backup)
+
+
+def test_a_chain_that_begins_during_a_backup_keeps_the_entries_that_the_next_one_needs(
+    north: North, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    copy_vault = backups._copy_vault
+
+    def begin_again(*arguments: object) -> object:
+        journal.begin_again("a test")
+        north.store.change({"name-01": b"a"})
+        until(lambda: spool.read_chain_state(north.home).sent)
+        return copy_vault(*arguments)
+
+    monkeypatch.setattr(writer, "HEARTBEAT_S", 60.0)
+    with north.running() as journal:
+        with monkeypatch.context() as patch:
+            patch.setattr(backups, "_copy_vault", begin_again)
+            north.back_up_later()
+        north.back_up_for(journal)
+
+    north.assert_restores_whole()
 
 
 def test_a_restore_that_was_interrupted_after_its_replay_can_be_repeated(
