@@ -83,7 +83,10 @@ def send_entries(folder: Path, bucket: "S3Bucket | None", name: str, entries: Se
     try:
         write_private(path, data, replace=False)
     except FileExistsError:
-        entries = _own_entries(data := path.read_bytes(), entries)
+        if found := path.read_bytes():
+            entries = _own_entries(data := found, entries)
+        else:  # On a share without hard links, an interrupted attempt leaves an empty file.
+            write_private(path, data, replace=True)
     if bucket and not bucket.create(name, data):
         raise OldCopyError
     return len(entries)

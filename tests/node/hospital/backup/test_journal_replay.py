@@ -287,6 +287,18 @@ def test_writes_go_on_while_the_share_is_away_and_arrive_after_a_restart(north: 
     north.assert_restores_whole()
 
 
+def test_the_empty_file_of_an_interrupted_attempt_does_not_stop_the_journal(north: North) -> None:
+    with north.running():
+        pass
+    north.files()[0].with_name(f"{spool.read_chain_state(north.home).last + 1:016}").touch()
+
+    with north.running() as journal:
+        north.store.change({"name-01": b"a"})
+        assert journal.problem == ""
+
+    north.assert_restores_whole()
+
+
 def test_writes_go_on_while_the_share_is_full(north: North) -> None:
     with north.running() as journal:
         with refusing_writes(north.backups.folder, errno.ENOSPC):
