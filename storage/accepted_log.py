@@ -16,8 +16,7 @@ A frame that is torn or damaged is skipped, and the others are kept. The caller 
 
 import os
 import struct
-import weakref
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from zlib import crc32
@@ -54,9 +53,6 @@ class PendingTransactionLog:
         # Whether appending is safe: the file exists for certain, and holds no torn frame and no withdrawn transaction.
         self._is_sound = False
         self._is_synced = True
-        # The file stays open, so that a process without a free descriptor can still append.
-        self._file = -1
-        self._close_file: Callable[[], object] = lambda: None
 
     def add(self, envelopes: Mapping[bytes, bytes], *, sync: bool) -> None:
         """Store envelopes by id. Now they survive the end of the process, and with ``sync`` a loss of power too.
@@ -89,8 +85,7 @@ class PendingTransactionLog:
         if self._size_bytes > max(REWRITE_BYTES_MIN, 2 * self._rewritten_bytes):
             self._is_sound = False
         if self._is_sound and self._size_bytes and not self.envelopes:
-            with self._naming_errors():
-                os.ftruncate(self._file, 0)
+            with self._opened(self._path, os.O_TRUNC):
                 self._size_bytes = self._rewritten_bytes = 0
         elif self._size_bytes or self.envelopes:
             self._write(b"", sync=True)
@@ -99,30 +94,31 @@ class PendingTransactionLog:
         if not self._is_sound:
             self._rewrite()
         elif frames or (sync and not self._is_synced):
-            with self._naming_errors():
-                _write_all(self._file, frames)
+            with self._opened(self._path, os.O_APPEND) as file:
+                _write_all(file, frames)
                 self._size_bytes += len(frames)
                 if sync:
-                    os.fdatasync(self._file)
+                    os.fdatasync(file)
                 self._is_synced = sync
 
     def _rewrite(self) -> None:
         frames = _encode(self.envelopes)
         begun = self._path.with_name(self._path.name + ".new")
-        with self._naming_errors():
-            self._close_file()
-            self._file = os.open(begun, os.O_WRONLY | os.O_CLOEXEC | os.O_CREAT | os.O_TRUNC | os.O_APPEND, 0o600)
-            self._close_file = weakref.finalize(self, os.close, self._file)
-            _write_all(self._file, frames)
-            os.fdatasync(self._file)
+        with self._opened(begun, os.O_CREAT | os.O_TRUNC) as file:
+            _write_all(file, frames)
+            os.fdatasync(file)
             rename_durably(begun, self._path)
         self._size_bytes = self._rewritten_bytes = len(frames)
         self._is_sound = self._is_synced = True
 
     @contextmanager
-    def _naming_errors(self) -> Iterator[None]:
+    def _opened(self, path: Path, flags: int) -> Iterator[int]:
         try:
-            yield
+            file = os.open(path, os.O_WRONLY | os.O_CLOEXEC | flags, 0o600)
+            try:
+                yield file
+            finally:
+                os.close(file)
         except OSError as error:
             self._is_sound = False
             kind = DISK_ERRORS.get(error.errno or 0, DiskFailedError)

@@ -127,17 +127,12 @@ def test_a_full_disk_is_reported_and_the_call_is_stored_once_there_is_room(path,
     assert PendingTransactionLog(path).envelopes == calls(1, 2)
 
 
-def test_a_process_without_a_free_descriptor_still_appends_and_otherwise_names_the_limit(path, monkeypatch):
+def test_a_process_without_a_free_descriptor_names_the_limit_and_not_the_disk(path, monkeypatch):
     def refuse(*_):
         raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 
     log = PendingTransactionLog(path)
-    log.add({b"1" * 32: b"first"}, sync=True)
-
     with monkeypatch.context() as patch:
         patch.setattr(os, "open", refuse)
-        log.add({b"2" * 32: b"second"}, sync=True)
         with pytest.raises(TooManyFilesError, match="Too many open files"):
-            PendingTransactionLog(path.with_name("other")).add({b"3" * 32: b"third"}, sync=True)
-
-    assert list(PendingTransactionLog(path).envelopes.values()) == [b"first", b"second"]
+            log.add(calls(1), sync=True)
