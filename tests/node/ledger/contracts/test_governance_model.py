@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from caretrace.protocol.members import OPEN_PROPOSALS_PER_MEMBER_MAX, PROPOSAL_LIST, Change, Remove, SetRole
+from caretrace.protocol.members import OPEN_PROPOSALS_PER_MEMBER_MAX, Change, Remove, SetRole
 from caretrace.protocol.transaction import derived_id
-from node.ledger.contracts.entries import MEMBER_NAMES, MEMBERS
+from node.ledger.contracts.entries import MEMBER_NAMES, MEMBERS, PROPOSAL_LIST
 from node.ledger.contracts.members import PROPOSAL_MS
 from tests.support.governance_ledger import Council, card
 
