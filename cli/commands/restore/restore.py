@@ -195,7 +195,9 @@ def _describe_point(home: Home) -> str:
     if point.gap:
         return f"{has}\nTHERE IS A GAP after that: {point.gap}.\n{_FILL_GAP}"
     # They cannot know of a node that went on without them.
-    members = "The members know of no later one." if point.is_confirmed else "The members have not confirmed that yet."
+    members = "The members know of no later one."
+    if not point.is_confirmed:
+        members = 'If the members know of later ones, the node will log "this home lacks writes".'
     return f"{has} {members}\nIf the lost machine has worked after that time, there is a gap: {_GAP_PAGE}"
 
 
