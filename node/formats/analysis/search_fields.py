@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from node.formats.analysis.unsearchable import ALL_KINDS, possible_embedded_types
+from node.formats.analysis.unsearchable import ALL_KINDS, IsFact, possible_embedded_types
 from node.formats.fhir.document_headers import read_document_header
 from node.formats.fhir.elements import R4_TYPES
 from node.formats.fhir.file_formats import UNREADABLE, convert_to_r4
@@ -37,9 +37,11 @@ AMBIGUOUS = SearchFields("", {}, tuple(sorted(ALL_KINDS)), None)
 """The fields of a resource with a duplicate JSON key. The gateway does not show it."""
 
 
-def search_fields_of(resource: dict[str, Any] | None, categories: Iterable[str]) -> SearchFields:
+def search_fields_of(
+    resource: dict[str, Any] | None, categories: Iterable[str], is_fact: IsFact | None = None
+) -> SearchFields:
     """Return the search fields of a resource or of another file. ``categories`` count only for the latter."""
-    unsearched = tuple(sorted(possible_embedded_types(resource, categories)))
+    unsearched = tuple(sorted(possible_embedded_types(resource, categories, is_fact)))
     # A file that is no resource stands as a Binary.
     if not resource or resource is UNREADABLE or isinstance(resource.get("data"), bytes):
         return SearchFields("", {}, unsearched, None)

@@ -48,8 +48,10 @@ from caretrace.protocol.record import (
 )
 from caretrace.protocol.transaction import calls_of
 from caretrace.protocol.treatment import DeclareTreatment
+from node.formats.analysis.identity_keys import RECORD_URN
 from node.formats.analysis.large_files import read_stream_as_resource
 from node.formats.analysis.search_fields import AMBIGUOUS, SearchFields, search_fields_of
+from node.formats.analysis.unsearchable import ALL_KINDS
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.search import DATES, Span, span_of_days
 from node.formats.text_extraction import PDF
@@ -256,7 +258,10 @@ class SearchIndex(Worker[bytes]):
             BlobError, SealError, VaultError: the record cannot be decrypted.
             FhirError: it has a duplicate JSON key.
         """
-        pieces = self._held.content(index_entry.record, self._entry(index_entry.record))
+        return self._resource_in(index_entry.record)
+
+    def _resource_in(self, record: bytes) -> dict[str, Any] | None:
+        pieces = self._held.content(record, self._entry(record))
         first = next(filter(None, pieces), b"")
         chunks = joined([first], pieces)
         # A search does not look into PDFs, and no chart may wait until gigabytes of images are unpacked.
@@ -267,7 +272,19 @@ class SearchIndex(Worker[bytes]):
             resource = self.read_resource(index_entry)
         except FhirError:
             return AMBIGUOUS
-        return search_fields_of(resource, index_entry.categories)
+        return search_fields_of(resource, index_entry.categories, self._is_fact)
+
+    def _is_fact(self, reference: str) -> bool:
+        """A record that cannot be read is none, so the document that refers to it stays a gap."""
+        name = reference.removeprefix(RECORD_URN)
+        if not IdKind.RECORD.is_id(name) or not RECORDS.get(self._context.state, record := IdKind.RECORD.parse(name)):
+            return False
+        if known := self._held.just_ingested.get(record):
+            return known.kind in ALL_KINDS
+        try:
+            return (self._resource_in(record) or {}).get("resourceType") in ALL_KINDS
+        except (BlobError, SealError, VaultError, FhirError):
+            return False
 
     def _chart_index_of(self, patient: bytes) -> _ChartIndex:
         with self._listing:

@@ -207,12 +207,14 @@ async def test_a_summary_has_the_safety_sections_and_never_says_that_nothing_is_
         ({"section": [{"entry": [{"reference": "urn:uuid:1"}]}]}, True),
         ({"emptyReason": coded("nilknown", f"{TERMS}list-empty-reason")}, True),
         ({}, False),
+        ({"entry": [{"reference": "urn:uuid:2"}]}, False),
+        ({"entry": [{"reference": "urn:uuid:1"}, {"reference": "urn:uuid:2"}]}, False),
         ({"entry": [{"reference": "urn:uuid:1"}, {"display": "Latex"}]}, False),
         ({"entry": [{"reference": "urn:uuid:1"}, {"reference": "https://ehr.example/AllergyIntolerance/7"}]}, False),
         ({"entry": [{"reference": "urn:uuid:1"}], "section": [{"title": "Food"}]}, False),
     ],
 )
-async def test_the_section_of_a_fhir_document_is_a_gap_unless_all_its_entries_are_records(
+async def test_the_section_of_a_fhir_document_is_a_gap_unless_all_its_entries_are_coded_records(
     north, south, consent, section, is_whole
 ):
     text = {"status": "generated", "div": '<div xmlns="http://www.w3.org/1999/xhtml">No known allergy</div>'}
@@ -222,7 +224,7 @@ async def test_the_section_of_a_fhir_document_is_a_gap_unless_all_its_entries_ar
     denial = ALLERGY | {"code": coded("716186003", "http://snomed.info/sct") | {"text": "No known allergy"}}
     entries = [
         {"fullUrl": f"urn:uuid:{place}", "resource": each, "request": {"method": "POST", "url": each["resourceType"]}}
-        for place, each in enumerate((document, denial))
+        for place, each in enumerate((document, denial, LETTER))
     ]
     await north.ask(LABORATORY, "POST", "", json={"resourceType": "Bundle", "type": "transaction", "entry": entries})
 
