@@ -48,7 +48,11 @@ def parse_days(text: str, year_max: int = 2099, zone: Zone = None) -> tuple[date
 def _parse_day(text: str, year_max: int = 2099, zone: Zone = None) -> date | None:
     if text.lower() in _DAYS_FROM_TODAY:
         return datetime.now(UTC).astimezone(zone).date() + timedelta(days=_DAYS_FROM_TODAY[text.lower()])
-    return _only_one(text, possible_days(text, range(year_max - 99, year_max + 1)))
+    years = range(year_max - 99, year_max + 1)
+    day = _only_one(text, possible_days(text, years))
+    if day and (months := possible_months(text, years)):  # As 280600 in a barcode, or 062028.
+        raise ValueError(f"{text!r} can mean {day} or {months[0]:%Y-%m}")
+    return day
 
 
 def _only_one(text: str, meanings: list[date]) -> date | None:

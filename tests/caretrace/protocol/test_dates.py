@@ -35,6 +35,12 @@ def test_no_reader_chooses_between_day_and_month(text):
         parse_event_time(f"{text} 09:15", SOURCE, "")
 
 
+@pytest.mark.parametrize("text", ["280600", "28-06-00", "062028"])
+def test_a_command_does_not_choose_between_a_day_and_a_month_of_expiry(text):
+    with pytest.raises(ValueError, match=r"can mean .*2028-06\b(?!-)"):
+        parse_days(text)
+
+
 @pytest.mark.parametrize(
     ("text", "orders", "days"),
     [
