@@ -122,21 +122,22 @@ def find_table(
     """
     rest = iter(lines)
     head = list(islice(rest, HEADER_LINES_MAX))
-    tried = list[_Candidate]()
+    closest = _Candidate((0, 0), Row(0, [], ""), "")
     headers = list[_Candidate]()
     for separator in SEPARATORS:
         found: _Candidate | None = None
         for row in _filled_rows(head, separator):
             columns = columns_in(row.cells)
-            tried.append(candidate := _Candidate((len(columns), sum(map(bool, row.cells))), row, separator))
+            candidate = _Candidate((len(columns), sum(map(bool, row.cells))), row, separator)
+            closest = max(closest, candidate, key=_merit)
             if is_enough(columns) and (found is None or candidate.rank > found.rank):
                 found = candidate
             elif found:
                 break
         headers += [found] if found else []
-    best = max(headers or tried, key=lambda each: (each.rank, len(each.row.cells)), default=None)
-    if best is None or not headers:
-        raise NoHeaderError(best.row.cells if best else [])
+    if not headers:
+        raise NoHeaderError(closest.row.cells)
+    best = max(headers, key=_merit)
     above = head[: best.row.line - 1]
     return Table(above, best.row, best.separator, chain(head[len(above) + len(lines_of(best.row.text)) :], rest))
 
@@ -147,6 +148,10 @@ class _Candidate(NamedTuple):
     rank: tuple[int, int]
     row: Row
     separator: str
+
+
+def _merit(candidate: _Candidate) -> tuple[int, ...]:
+    return *candidate.rank, len(candidate.row.cells)
 
 
 def _filled_rows(lines: Sequence[str], separator: str) -> Iterator[Row]:
