@@ -164,6 +164,8 @@ _FormName = Annotated[str, msgspec.Meta(pattern=r"\A[^*\s_][^*]{0,199}\*?\Z")]
 
 OVER_TLS = "tls://"
 """Begins the address of an encrypted feed."""
+MSH_18_FIRST = "MSH-18"
+"""At the beginning of a sender's encodings, it lets each message that fits its own MSH-18 be read by that."""
 CONVERTED_MESSAGES = {
     "ORU": ("Observation", "DiagnosticReport", "DocumentReference"),
     "ADT": ("AllergyIntolerance", "Condition", "Procedure", "Observation"),
@@ -596,7 +598,7 @@ def _check_ehr(config: Config, file_name: str) -> None:
 def _find_unknown_encoding(by_sender: Mapping[str, str]) -> str:
     try:
         for names in by_sender.values():
-            for name in names.split(","):
+            for name in re.sub(rf"(?i)\A\s*{MSH_18_FIRST}\s*,", "", names).split(","):
                 ascii_encoding_named(name.strip())
     except EncodingError as error:
         return str(error)

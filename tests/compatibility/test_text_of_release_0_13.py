@@ -67,9 +67,9 @@ def test_an_upgraded_feed_goes_on_with_senders_of_utf_8_and_of_windows_1252(tmp_
         assert b"MSA|AE" in send_by_mllp(north.port, allergy(north, "LAB", "Erdnüsse", "cp1252"))
 
         settings = tomllib.loads((new.place("north").home / "config.toml").read_text())
-        assert settings["source"]["sender_encodings"] == {"WARD": "utf-8, windows-1252"}
+        assert settings["source"]["sender_encodings"] == {"WARD": "MSH-18, utf-8, windows-1252"}
         assert (
-            'the upgrade has added "WARD" = "utf-8, windows-1252"'
+            'the upgrade has added "WARD" = "MSH-18, utf-8, windows-1252"'
             in north.ask("source", "problems")["problems"][-1]["detail"]
         )
         assert "restart_needed" not in str(north.ask("status"))

@@ -132,6 +132,8 @@ def convert_hl7_message(message: Hl7Message, settings: ConversionSettings) -> Co
         found.add_gap("the message is only one part of a longer one (DSC), and its parts are not joined", *types)
     if message.switches_charset:
         found.add_gap("the message changes its character set within a text, so letters may be wrong", *types)
+    if message.has_misfit_escapes:
+        found.add_gap("the message's hexadecimal escapes are not in its character set, so letters may be wrong", *types)
     # A letter, a file or an excerpt may repeat anything that its message says.
     topics = find_test_labels(segments, settings) | ({settings.category_of_sender(sender.partition("|")[0])} - {""})
     for fact in (each for each in found.facts if each.type == "DocumentReference"):

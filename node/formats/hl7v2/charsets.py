@@ -137,12 +137,19 @@ def _find_contradiction(message: bytes, text: str, encoding: str) -> str:
         return "it has escape sequences of ISO 2022"
     if encoding.startswith("iso8859") and encoding != "iso8859-1" and _C1_CONTROL.search(text):
         return f"it has characters that {encoding.upper()} lacks"
-    if message.isascii():  # Then only its escapes can show the encoding.
-        try:
-            decode_text(_all_escaped_bytes(message, encoding), encoding)
-        except EncodingError:
-            return f"its hexadecimal escapes are not in {encoding.upper()}"
+    # Only in ASCII do the escapes show the encoding. Otherwise no setting could make both fit, so they give a gap.
+    if message.isascii() and has_misfit_escapes(message, encoding):
+        return f"its hexadecimal escapes are not in {encoding.upper()}"
     return ""
+
+
+def has_misfit_escapes(message: bytes, encoding: str) -> bool:
+    """Tell whether the bytes in a message's hexadecimal escapes are not in an encoding."""
+    try:
+        decode_text(_all_escaped_bytes(message, encoding), encoding)
+    except EncodingError:
+        return True
+    return False
 
 
 def _escape_pattern(message: bytes, name: str) -> bytes:

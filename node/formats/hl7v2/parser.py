@@ -27,7 +27,14 @@ from typing import TYPE_CHECKING, Any
 from node.formats.document_types import build_standard_coding
 from node.formats.fhir.file_formats import GZIP, LOCAL_SYSTEM, PARTIAL, deceased_element, hl7_time_to_date
 from node.formats.fhir.patient_matching import is_placeholder_identifier
-from node.formats.hl7v2.charsets import CHARSET_SWITCH, HEXADECIMAL, UTF_8, Hl7File, decode_hexadecimal
+from node.formats.hl7v2.charsets import (
+    CHARSET_SWITCH,
+    HEXADECIMAL,
+    UTF_8,
+    Hl7File,
+    decode_hexadecimal,
+    has_misfit_escapes,
+)
 from node.formats.text_extraction import PDF, ZIP, from_base64
 from node.formats.xml_tree import ELEMENTS_MAX
 
@@ -120,6 +127,7 @@ class Hl7Message:
 
     Attributes:
         switches_charset: it has an escape that changes the character set, and that its decoding has not followed.
+        has_misfit_escapes: its hexadecimal escapes are in another encoding than its other letters beyond ASCII.
     """
 
     def __init__(self, text: str, encoding: str = UTF_8) -> None:
@@ -142,6 +150,7 @@ class Hl7Message:
         names = f"[{''.join(self._escaped)}]|{_FORMATTING}"
         self._escape = re.compile(f"{mark}({names}){mark}|(?:{mark}{HEXADECIMAL}{mark})+")
         self.switches_charset = bool(re.search(f"{mark}(?:{CHARSET_SWITCH}){mark}", text))
+        self.has_misfit_escapes = not text.isascii() and has_misfit_escapes(text.encode(errors="replace"), encoding)
 
     def resource(self) -> Json:
         """Return a DiagnosticReport for results, a Composition for a letter, and a Basic for any other message."""

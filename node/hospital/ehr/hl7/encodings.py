@@ -23,11 +23,13 @@ from node.hospital.member.threads import in_thread
 from node.hospital.records.conversion.misread import read_stored_message
 from node.hospital.records.ingest.request import IngestComponents
 from node.settings.changes import edit_settings
-from node.settings.config import EhrSettings
+from node.settings.config import MSH_18_FIRST, EhrSettings
 from node.settings.home import Home
 
 UPGRADE_WAIT_S = 10.0
 """For so long after a start, a message that needs the setting waits for the upgrade, and is not parked."""
+AS_BEFORE = f"{MSH_18_FIRST}, utf-8, windows-1252"
+"""The setting that reads a sender as 0.13.2 did."""
 
 log = logging.getLogger("caretrace.source")
 
@@ -40,9 +42,20 @@ def sender_of(message: bytes) -> str:
 
 def read_in_senders_encoding(message: bytes, settings: EhrSettings) -> Hl7File:
     """Return a message as it is stored, if it has no fault."""
-    if settings.sender_encodings and (stated := _setting_of(sender_of(message), settings)):
-        return with_encoding(message, *map(str.strip, stated.split(",")))
+    if settings.sender_encodings and (setting := _setting_of(sender_of(message), settings)):
+        return _read_by(Hl7File.of(message), setting)
     return Hl7File.of(message)
+
+
+def _read_by(message: Hl7File, setting: str) -> Hl7File:
+    first, *others = map(str.strip, setting.split(","))
+    if first.upper() != MSH_18_FIRST:
+        return with_encoding(message, first, *others)
+    if not message.fault:
+        return message
+    # Bytes fit almost any code page, so one that the message states gives way only to UTF-8.
+    stated = message.decoded[0].encoding
+    return with_encoding(message, *(others if stated == UTF_8 else (UTF_8, stated)))
 
 
 def _setting_of(sender: str, settings: EhrSettings) -> str:
@@ -97,31 +110,27 @@ class SenderEncodingWorker(StoredRecordWorker):
     @override
     def find(self, version: bytes) -> Iterator[bytes]:
         """Yield the first message of a sender that needs the setting."""
-        if (needed := self._needed_for(version)) and needed[0] not in self._found:
-            self._found.add(needed[0])
+        if (sender := self._sender_in_need(version)) is not None and sender not in self._found:
+            self._found.add(sender)
             yield version
 
-    def _needed_for(self, version: bytes) -> tuple[str, str] | None:
-        """Return a message's sender, and the setting that reads it as 0.13.2 did; None if it needs none."""
+    def _sender_in_need(self, version: bytes) -> str | None:
+        """Return a message's sender; None if the message needs no setting."""
         message = read_stored_message(self._components, version)
         if message is None or not message.fault or _setting_of(sender := sender_of(message), self._settings):
             return None
-        stated = message.decoded[0].encoding
-        other = "windows-1252" if stated in (UTF_8, "cp1252") else stated
         # Characters that a stated set lacks were misread. No setting continues that.
-        is_readable = not with_encoding(message, UTF_8, other).fault
-        return (sender, f"{UTF_8}, {other}") if is_readable else None
+        return None if _read_by(message, AS_BEFORE).fault else sender
 
     @override
     async def correct(self, record: bytes) -> bool:
         """Write the setting, and tell the operator."""
-        if needed := await in_thread(self._needed_for, record, reads_only=True):
-            sender, encodings = needed
-            self._settings.sender_encodings[sender] = encodings
-            entry = f'"{sender}" = "{encodings}"'
+        if (sender := await in_thread(self._sender_in_need, record, reads_only=True)) is not None:
+            self._settings.sender_encodings[sender] = AS_BEFORE
+            entry = f'"{sender}" = "{AS_BEFORE}"'
             said = f"the upgrade has added {entry} to source.sender_encodings, to read this sender as before. Check it"
             try:
-                await in_thread(self._write_setting, sender, encodings)
+                await in_thread(self._write_setting, sender)
             except (OSError, ValueError) as error:
                 said = f"add {entry} to source.sender_encodings before the next restart; the node cannot: {error}"
             problem = make_sync_problem(f"Message/from {sender}", "source.encoding_set", said, self._context.wall_ms())
@@ -129,9 +138,9 @@ class SenderEncodingWorker(StoredRecordWorker):
             await report_feed_problem(self._problems, problem)
         return True
 
-    def _write_setting(self, sender: str, encodings: str) -> None:
+    def _write_setting(self, sender: str) -> None:
         text = self._home.config_text()
         table = tomllib.loads(text).get("source", {}).get("sender_encodings", {})
-        table.setdefault(sender, encodings)
+        table.setdefault(sender, AS_BEFORE)
         changed = edit_settings(text, {("source", "sender_encodings"): table})
         write_private(self._home.config_file, changed.encode(), replace=True)

@@ -11,8 +11,9 @@ from node.formats.hl7v2.charsets import Hl7File, split_file, with_encoding
 from node.formats.hl7v2.content import reports_wrong_patient
 from node.formats.hl7v2.digest import message_content_digest
 from node.formats.hl7v2.events import parse_hl7_event
+from node.hospital.ehr.hl7.encodings import AS_BEFORE, read_in_senders_encoding
 from node.hospital.records.ingest.planner import IngestError
-from node.settings.config import CONVERTED_MESSAGES, ConfigError, parse_config
+from node.settings.config import CONVERTED_MESSAGES, ConfigError, EhrSettings, parse_config
 from tests.support.clinical_files import encoded
 from tests.support.converting_town import converting_town
 from tests.support.mock_ehr import SYSTEM
@@ -190,7 +191,27 @@ async def test_the_setting_concerns_one_sender_and_a_stored_message_needs_it_no_
     assert await town.search("AllergyIntolerance") == ["Śledź", "Żyto", "gap"]
 
 
-@pytest.mark.parametrize("name", ["klingon", "utf-16", "cp037", "utf-8,"])
+@pytest.mark.parametrize(
+    ("charset", "written", "encoding", "is_read"),
+    [
+        ("", "Nüsse", "utf-8", True),
+        ("", "Nüsse", "cp1252", True),
+        ("UNICODE UTF-8", "Nüsse", "cp1252", True),
+        ("8859/2", "Jad pszczoły", "iso8859-2", True),
+        ("8859/2", "Jad pszczoły", "utf-8", True),
+        ("GB 18030-2000", "青霉素", "gb18030", True),
+        ("8859/2", "Śledź", "cp1250", False),
+    ],
+)
+def test_the_setting_of_an_upgrade_overrules_no_stated_code_page(charset, written, encoding, is_read):
+    settings = EhrSettings(sender_encodings={"LAB": AS_BEFORE})
+
+    read = read_in_senders_encoding(allergy(written, charset=charset).encode(encoding), settings)
+
+    assert (written in read.text, not read.fault) == (is_read, is_read)
+
+
+@pytest.mark.parametrize("name", ["klingon", "utf-16", "cp037", "utf-8,", "MSH-18"])
 def test_a_setting_names_an_encoding_that_a_feed_can_have(name):
     node = 'name = "north"\nlisten = ["/ip4/127.0.0.1/tcp/7000"]\n'
 
@@ -240,6 +261,7 @@ def test_the_escapes_of_iso_2022_switch_to_japanese():
     [
         (("IAM|1|DA|^Latex and", "DSC|17|F"), "only one part"),
         ((r"IAM|1|DA|^\C2D42\Latex",), "changes its character set"),
+        ((r"IAM|1|DA|^Żyto, jad pszczo\XB3\y",), "hexadecimal escapes are not in its character set"),
     ],
 )
 def test_what_is_not_followed_gives_a_gap(segments, why):
