@@ -62,6 +62,7 @@ from node.hospital.records.ingest.request import IngestComponents, IngestResult,
 from node.hospital.records.ingest.uploads import RecordMetadata, UploadedRecord, as_entered_in_error
 from node.hospital.records.store.derivation_table import ConversionRoleFlags, read_row_unless_damaged
 from node.hospital.records.store.file_names import find_file_name
+from node.hospital.records.store.id_checks import NO_FINGERPRINT, Fingerprint, compared_content
 from node.hospital.records.store.identity_index import VersionDeduplicationFacts
 from node.hospital.records.store.record_identity import find_wrongly_merged_versions, is_sent_document
 from node.hospital.vault.store import deferred_fsync
@@ -253,8 +254,14 @@ class IngestExecutor:
             content = self._marked_content(version, entry, as_superseded)
             facts = changed(facts, superseded_by="replacement")
         again = changed(version_facts, first=record, facts=facts)
+        # If this version is lost, a resend of the sender's content must not undo the node's mark.
+        is_marked = facts.withdrawn or facts.superseded_by == "replacement"
         metadata = replace(
-            metadata, amends=newest, withdraws=facts.withdrawn, role=self._components.held.derivations.role_of(entry)
+            metadata,
+            amends=newest,
+            withdraws=facts.withdrawn,
+            role=self._components.held.derivations.role_of(entry),
+            fingerprint=NO_FINGERPRINT if is_marked else Fingerprint(content=compared_content(facts)),
         )
         if not metadata.withdraws:
             metadata = await self.with_file_name_of(version, metadata)

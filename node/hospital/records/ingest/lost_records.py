@@ -1,9 +1,9 @@
 """Knows which of a patient's records are lost, and keeps their restrictions when they are sent again.
 
-If a record is lost with its facts and the key of its commitment, nobody can prove that a content is the same. The
-ledger still has its categories, days and length, and a check of the sender's id for its resource.
+If a record is lost with its facts and the key of its commitment, the ledger still has its categories, days and
+length, and a check of its sender's id or of its content (``id_checks``).
 
-* A resource with that id and day is the record's next version, as it would be without the loss.
+* A content that passes this check and has that day is the record's next version.
 * Any other content that fits is only a *lookalike*, and becomes a new record. It must not escape what the patient has
   decided. So it gets the lost record's labels, and is refused if that was erased. ``lost_exclusions`` does the same
   for exclusions.
@@ -22,7 +22,13 @@ from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.labels.usage import CHAIN_LENGTH_MAX
 from node.hospital.records.store.derivation_table import ConversionRoleFlags
 from node.hospital.records.store.held_records import HeldRecords
-from node.hospital.records.store.id_checks import has_id_check, is_blob_id_of_other_resource, is_blob_id_of_resource
+from node.hospital.records.store.id_checks import (
+    fingerprint_of,
+    has_id_check,
+    is_blob_id_of_content,
+    is_blob_id_of_delivery,
+    is_blob_id_of_other_resource,
+)
 from node.hospital.records.store.identity_index import StoredDeduplicationIndex
 from node.hospital.records.store.inspection import check_record_integrity
 from node.hospital.records.store.lost_exclusions import LedgerRecordSummary, is_version_lost
@@ -93,9 +99,17 @@ class LostRecords:
         """Tell whether the ledger shows that a lost version was another resource than a new one."""
         return is_blob_id_of_other_resource(self._data_keys.digest, lost.blob, stable_resource_id(new))
 
-    def has_its_id(self, lost: LedgerRecordSummary, new: DeduplicationKeys) -> bool:
-        """Tell whether a lost version had the id of a new resource."""
-        return is_blob_id_of_resource(self._data_keys.digest, lost.blob, stable_resource_id(new))
+    def is_sent_again(self, version: bytes, lost: LedgerRecordSummary, new: DeduplicationKeys) -> bool:
+        """Tell whether a lost version had the id of a new resource, or else its content and references."""
+        digest = self._data_keys.digest
+        fingerprint = fingerprint_of(digest, new)
+        if is_blob_id_of_delivery(digest, lost.blob, fingerprint):
+            return True
+        if not is_blob_id_of_content(digest, lost.blob, fingerprint.content):
+            return False
+        # The node may have made this version, such as to add a label. Then only an earlier one tells how it was sent.
+        outlines = map(self._held.knowledge().outline, load_versions(self._ledger.state, version))
+        return any(each and is_blob_id_of_delivery(digest, each.blob, fingerprint) for each in outlines)
 
     def find_resembled(
         self,
@@ -104,12 +118,14 @@ class LostRecords:
         sizes_bytes: Container[int],
         new: DeduplicationKeys,
     ) -> list[bytes]:
-        """Return the lost versions with a content's id, or else those of which it is a lookalike.
+        """Return the lost versions that a content is, or else those of which it is a lookalike.
 
-        The check of the id is short, and a long chart would often have a false match. So they must also share a day.
+        The check of an id is short, and a long chart would often have a false match. So they must also share a day.
         """
         return [
-            version for version, each in lost.items() if _shares_day(each, metadata) and self.has_its_id(each, new)
+            version
+            for version, each in lost.items()
+            if _shares_day(each, metadata) and self.is_sent_again(version, each, new)
         ] or [
             version
             for version, each in lost.items()

@@ -96,7 +96,8 @@ from node.hospital.records.ingest.request import (
 )
 from node.hospital.records.ingest.uploads import RecordMetadata, UploadedRecord
 from node.hospital.records.store.derivation_table import ConversionRoleFlags
-from node.hospital.records.store.record_identity import SEVERAL, DeliveryOptions, stable_resource_id
+from node.hospital.records.store.id_checks import fingerprint_of
+from node.hospital.records.store.record_identity import SEVERAL, DeliveryOptions
 from node.ledger.contracts.entries import RECORDS, RecordEntry
 from node.ledger.contracts.protocol import version_in_force
 
@@ -450,9 +451,9 @@ class IngestService:
         found = {each: lost[each] for each in known.lost.find_resembled(lost, complete, {size_bytes}, delivery.facts)}
         for erased in map(known.first_of, filter(known.is_erased, found)):
             raise _error_of_erasure(erased, f"the patient has erased a record of this kind, day and length ({erased})")
-        for same in (version for version, each in found.items() if known.lost.has_its_id(each, delivery.facts)):
-            if is_newest(same):
-                return amending(same)
+        for version, each in found.items():
+            if known.lost.is_sent_again(version, each, delivery.facts) and is_newest(version):
+                return amending(version)
         labels = labels_of_lost(known, IngestRecordLookup(known, metadata.patient), found, delivery.facts)
         return delivery, with_labels(metadata, labels)
 
@@ -599,7 +600,8 @@ class IngestService:
     ) -> tuple[RecordMetadata, tuple[str, ...]]:
         """Combine the sender's metadata with the labels of duplicates and the content's own classification."""
         resource = delivery.resource
-        metadata = delivery.about
+        fingerprint = await in_thread(fingerprint_of, self._components.fact_store.data_keys.digest, delivery.facts)
+        metadata = replace(delivery.about, fingerprint=fingerprint)
         if inherited.topics:
             metadata = with_labels(metadata, inherited.topics)
             _require_few_labels(metadata)
@@ -619,7 +621,7 @@ class IngestService:
         _require_few_labels(filed)
         _require_guessed(denied, filed, found.guessed_labels)
         self._components.unknown_labels.add(found.labels_left_out)
-        filed = replace(filed, withdraws=found.is_withdrawn, resource_id=stable_resource_id(delivery.facts))
+        filed = replace(filed, withdraws=found.is_withdrawn)
         return filed, (*found.guesses, *delivery.warnings)
 
 

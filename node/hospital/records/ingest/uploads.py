@@ -53,7 +53,7 @@ from node.hospital.records.store.held_records import (
     pack_record_details,
     read_record_categories_and_dates,
 )
-from node.hospital.records.store.id_checks import new_blob_id
+from node.hospital.records.store.id_checks import NO_FINGERPRINT, Fingerprint, new_blob_id
 from node.hospital.vault.data_keys import DataKey, DataKeyStore
 from node.hospital.vault.errors import VaultError, VaultFullError
 from node.hospital.vault.store import deferred_fsync
@@ -105,7 +105,7 @@ class RecordMetadata:
         overrides: ``category`` or ``date``, if a person wants this correction's values to replace the record's.
         is_written_date: its days only say when it was written, so they do not change a record's clinical days.
         repeats: the erased record that this one adds again.
-        resource_id: the sender's lasting name for the resource, such as ``Condition/a7``; empty if it has none.
+        fingerprint: what shows that it is sent again, should it be lost.
         role: whether it is to be converted, or was derived by a conversion.
     """
 
@@ -120,7 +120,7 @@ class RecordMetadata:
     overrides: tuple[str, ...] = ()
     is_written_date: bool = False
     repeats: bytes | None = None
-    resource_id: str = ""
+    fingerprint: Fingerprint = NO_FINGERPRINT
     role: ConversionRoleFlags = ConversionRoleFlags.NONE
     file_name: FileName = UNNAMED
 
@@ -411,7 +411,7 @@ class UploadService:
 
     def _begin(self, metadata: RecordMetadata) -> tuple[bytes, BlobWriter]:
         self._data_keys.require_second_place()
-        blob = new_blob_id(self._data_keys.digest, metadata.resource_id)
+        blob = new_blob_id(self._data_keys.digest, metadata.fingerprint)
         return blob, self._vault.begin_with_id(blob)
 
     def _pointer(self, metadata: RecordMetadata, blob: bytes, size_bytes: int, commitment: bytes) -> bytes:

@@ -21,7 +21,12 @@ from node.hospital.records.store.derivation_table import (
     DerivationTable,
     read_row_unless_damaged,
 )
-from node.hospital.records.store.id_checks import has_id_check, is_blob_id_of_resource
+from node.hospital.records.store.id_checks import (
+    compared_content,
+    has_id_check,
+    is_blob_id_of_content,
+    is_blob_id_of_resource,
+)
 from node.hospital.records.store.identity_index import FACTS, VersionDeduplicationFacts
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError
@@ -61,7 +66,7 @@ def is_lost_version_reingested(
 ) -> bool:
     """Tell whether a later version that is here has the content of a lost one.
 
-    Without facts, it must have its length, or be a conversion of the same fact.
+    Without facts, it must pass the check of its content, have its length, or be a conversion of the same fact.
     """
     later = _later_versions(state, data_keys, version)
     if later and (content := content_digest(data_keys, version)):
@@ -70,7 +75,7 @@ def is_lost_version_reingested(
     if lost is None:
         return False
     has_its_length = any(each and each.size_bytes == lost.size_bytes for each in map(outline_of, later))
-    return has_its_length or _is_converted_again(data_keys, lost, later)
+    return has_its_length or _has_its_content(data_keys, lost, later) or _is_converted_again(data_keys, lost, later)
 
 
 def is_return_guessed(state: StateReader, data_keys: DataKeyStore, version: bytes, outline_of: OutlineLookup) -> bool:
@@ -81,6 +86,8 @@ def is_return_guessed(state: StateReader, data_keys: DataKeyStore, version: byte
     later = _later_versions(state, data_keys, version)
     lost = outline_of(version) if later and not content_digest(data_keys, version) else None
     if lost is None or lost.role & (ConversionRoleFlags.ORIGINAL | ConversionRoleFlags.DERIVED):
+        return False
+    if _has_its_content(data_keys, lost, later):
         return False
 
     def is_identified(each: bytes, blob: bytes) -> bool:
@@ -98,6 +105,13 @@ def _later_versions(state: StateReader, data_keys: DataKeyStore, version: bytes)
     """Return the versions after one whose keys are here."""
     versions = load_versions(state, version)
     return [each for each in versions[versions.index(version) + 1 :] if data_keys.has(each)]
+
+
+def _has_its_content(data_keys: DataKeyStore, lost: LedgerRecordSummary, versions: Iterable[bytes]) -> bool:
+    """Tell whether one of some versions passes the check of a lost one's content."""
+    known = (_facts_of(data_keys, version) for version in versions)
+    contents = (compared_content(each.facts) for each in known if each and each.facts)
+    return any(is_blob_id_of_content(data_keys.digest, lost.blob, each) for each in contents)
 
 
 def _is_converted_again(data_keys: DataKeyStore, lost: LedgerRecordSummary, versions: Iterable[bytes]) -> bool:

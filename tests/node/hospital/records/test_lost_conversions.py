@@ -52,7 +52,29 @@ def converted_differently_and_lost(town, elements=LONGER):
     town.north.fact_store.drop_indexes()
 
 
-async def test_resent_messages_fill_their_lost_facts_beside_the_gap_of_the_lost_messages(town):
+def missing(town):
+    return town.north.vault_verifier.run(lambda _done, _of: None).damaged
+
+
+async def test_a_message_that_is_resent_with_another_control_id_ends_its_gap(town):
+    with converted_differently_and_lost(town):
+        await town.ingest(SODIUM)
+
+    await town.ingest(SODIUM.replace(b"|140|P|", b"|resent-1|P|"))
+
+    assert (await town.search("Observation"), missing(town)) == (["Sodium 140"], ())
+
+
+async def test_another_message_of_the_same_length_does_not_end_the_gap(town):
+    with converted_differently_and_lost(town):
+        lost = await town.ingest(SODIUM)
+
+    await town.ingest(result("Sodium", 141))
+
+    assert [each.record for each in missing(town)] == [lost]
+
+
+async def test_resent_messages_fill_their_lost_facts_and_the_last_one_ends_the_gap(town):
     correction = result("Sodium", 128.5, status="C")
     with converted_differently_and_lost(town):
         for message in (SODIUM, UREA, correction):
@@ -60,9 +82,11 @@ async def test_resent_messages_fill_their_lost_facts_beside_the_gap_of_the_lost_
 
     await town.ingest(UREA)
     await town.ingest(SODIUM)
+    assert "gap" in await town.search("Observation")
+    assert missing(town)
     await town.ingest(correction)
 
-    assert await town.search("Observation") == ["Sodium 128.5", "Urea 5", "gap"]
+    assert (await town.search("Observation"), missing(town)) == (["Sodium 128.5", "Urea 5"], ())
 
 
 @pytest.mark.parametrize(("kind", "name"), [("Observation", "Sodium 140"), ("DiagnosticReport", "Sodium")])
@@ -77,7 +101,7 @@ async def test_an_excluded_fact_stays_closed_and_no_longer_closes_the_others(tow
     await town.ingest(UREA)
 
     assert "Sodium 140" not in before
-    assert {*await town.search("Observation")} == {*before, "gap"}
+    assert (await town.search("Observation"), missing(town)) == (before, ())
 
 
 async def test_an_erased_fact_does_not_return(town):
@@ -102,7 +126,7 @@ async def test_a_fact_that_was_labelled_after_the_backup_returns_with_its_label(
     await town.ingest(SODIUM)
 
     state = town.chain.kept.state
-    assert require_record(state, load_versions(state, fact)[-1]).category == "genetics"
+    assert (require_record(state, load_versions(state, fact)[-1]).category, missing(town)) == ("genetics", ())
 
 
 async def test_an_exclusion_holds_if_its_fact_returns_as_a_new_record_of_another_day(town):
@@ -125,7 +149,7 @@ async def test_a_result_of_another_month_that_passes_the_short_check_does_not_fi
         lost_blob = town.north.held_records.locate(lost, require_record(town.chain.kept.state, lost)).blob
 
     with (
-        patch.object(lost_records, "is_blob_id_of_resource", lambda _digest, blob, _id: blob == lost_blob),
+        patch.object(lost_records, "is_blob_id_of_delivery", lambda _digest, blob, _id: blob == lost_blob),
         patch.object(lost_records, "is_blob_id_of_other_resource", lambda _digest, blob, _id: blob != lost_blob),
     ):
         await town.ingest(SODIUM)
@@ -168,7 +192,7 @@ async def test_a_restored_fact_that_only_a_lost_list_had_omitted_returns_when_th
         await town.ingest(summary(2, "Apixaban"))
 
     await town.ingest(summary(2, "Apixaban"))
-    assert await statuses(town) == {"Warfarin": "unknown", "Apixaban": "active"}
+    assert (await statuses(town), missing(town)) == ({"Warfarin": "unknown", "Apixaban": "active"}, ())
 
 
 @pytest.mark.parametrize("was_omitted", [False, True], ids=["at once", "after an omission"])

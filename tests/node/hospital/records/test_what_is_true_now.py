@@ -257,15 +257,13 @@ async def test_converting_again_corrects_what_an_earlier_release_has_stored(town
 async def test_a_withdrawal_that_a_restore_has_lost_applies_when_it_is_sent_again(town, status):
     withdrawal = report(2, f"NM|K||||||||{status}")
     await town.ingest(report(1, CRITICAL))
-    result = await town.record_of("Observation", "K 6.8")
     with town.town.losing():
         await town.ingest(withdrawal)
     await town.start()
 
     await town.ingest(withdrawal)
 
-    chart = IngestRecordLookup(town.north.fact_store, PIA.key)
-    assert chart.document(IdKind.RECORD.id(result)).newest.withdrawn
+    assert await search(town, "Observation") == []
 
 
 @pytest.mark.slow

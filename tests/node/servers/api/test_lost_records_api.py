@@ -186,12 +186,60 @@ async def test_another_content_does_not_fill_a_lost_record(play: Play) -> None:
 
 
 @pytest.mark.parametrize("once", ["true", "false"])
+@pytest.mark.parametrize(("start", "size_bytes"), [(b"\x89PNG\r\n\x1a\n", 100), (b"%PDF-1.7\n", 2 << 20)])
+async def test_only_the_lost_file_itself_fills_its_record(play: Play, once: str, start: bytes, size_bytes: int) -> None:
+    content = start.ljust(size_bytes, b"\0")
+    with lost_afterwards(play):
+        lost = (await add(play, content))["record"]
+
+    other = await add(play, content[:-1] + b"x", once=once)
+    assert (other.get("amends"), missing(play)) == (None, {parse_typed_id("r", lost)})
+    again = await add(play, content, once=once)
+
+    assert (again["amends"], missing(play)) == (lost, set())
+
+
+async def test_resources_without_a_lasting_id_return_to_their_records_by_content_and_references(play: Play) -> None:
+    first, second = (result("1", encounter={"reference": f"Encounter/{each}"}) for each in "ab")
+    with lost_afterwards(play):
+        lost = (await load(play, first))["1"]
+
+    other = (await load(play, second | {"id": "2"}))["2"]
+    assert ([*load_versions(play.chain.kept.state, other)], missing(play)) == ([other], {lost})
+    again = (await load(play, first))["1"]
+
+    assert ([*load_versions(play.chain.kept.state, lost)], missing(play)) == ([lost, again], set())
+
+
+async def test_a_lost_result_to_which_the_node_had_added_its_reports_label_returns(play: Play) -> None:
+    await add(play, b"The label's key is older than the backup", sensitivity="HIV")
+    label = {"system": "http://terminology.hl7.org/CodeSystem/v3-ActCode", "code": "HIV"}
+    report = REPORT | {"meta": {"security": [label]}}
+    with lost_afterwards(play):
+        lost = (await load(play, result("k")))["k"]
+        await load(play, report)
+    assert len(load_versions(play.chain.kept.state, lost)) == 2
+
+    again = (await load(play, result("k")))["k"]
+    await load(play, report)
+
+    assert (load_versions(play.chain.kept.state, again)[0], missing(play)) == (lost, set())
+
+
+async def test_a_lost_file_that_was_withdrawn_does_not_fill_its_record(play: Play) -> None:
+    with lost_afterwards(play):
+        await play.type("record", "withdraw", (await add(play, b"A letter"))["record"])
+
+    assert (await add(play, b"A letter")).get("amends") is None
+
+
+@pytest.mark.parametrize("once", ["true", "false"])
 async def test_a_file_that_may_be_a_lost_record_is_a_new_one_with_its_label(play: Play, once: str) -> None:
     await add(play, b"The label's key is older than the backup", sensitivity="HIV")
     with lost_afterwards(play):
         await add(play, b"A letter", sensitivity="HIV")
 
-    added = [await add(play, each, once=once) for each in (b"A longer letter", b"A letter")]
+    added = [await add(play, each, once=once) for each in (b"A longer letter", b"A lotter")]
 
     chart = IngestRecordLookup(play.node.fact_store, play.patients["ada"].key)
     assert [each.get("amends") for each in added] == [None, None]
@@ -225,8 +273,8 @@ async def test_a_loss_that_only_an_equal_length_would_end_is_reported_until_a_pe
 async def test_record_add_names_the_lost_record_that_a_file_replaces(play: Play, flags: tuple[str, ...]) -> None:
     (letter := play.node.folder / "letter.txt").write_text("A letter")
     command = ("record", "add", str(letter), "--patient", play.patient({}), "--category", "document")
-    lost = await play.type(*command)
-    remove_content(play.node, parse_typed_id("r", lost["record"]))
+    with lost_afterwards(play):
+        lost = await play.type(*command)
 
     again = await play.type(*command, *flags)
 
