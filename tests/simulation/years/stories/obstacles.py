@@ -112,8 +112,7 @@ def obstacles_behind_gap(
                 yield "the desk has not emptied a merged duplicate yet"
             if fact.is_erased and fact.was_restored and (fact.kind, cause) == (kind, "refused"):
                 yield "the restored node cannot tell whether an entry of the EHR is the erased one"
-            # A converted fact without a sender's number stays lost beside its new copy, and is refused as damaged.
-            if fact.was_restored and cause in ("lost", "record.not_held", "record.damaged"):
+            if fact.was_restored and cause in ("lost", "record.not_held"):
                 yield "the ledger lists a record that is newer than the backup"
 
 
