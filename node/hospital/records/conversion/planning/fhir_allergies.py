@@ -18,7 +18,7 @@ def convert_fhir_allergy(workspace: PlanningWorkspace, content: bytes) -> list[C
     is_erased_twin = workspace.newest in workspace.components.twins.restricted_in(workspace.chart.patient).erased
     # Only the erased twin's content could show that a label from it was guessed.
     row.frees_allergies = (is_erased_twin and row.frees_allergies) or origins.are_all_guessed(record, topics)
-    if not ((topics or is_erased_twin) and row.frees_allergies):
+    if not (is_erased_twin or (topics and row.frees_allergies)):
         return []
     allergy = read_file_as_resource(content) or {}
     hides_substance = is_erased_twin or origins.is_substance_sensitive_elsewhere(record)
