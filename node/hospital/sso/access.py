@@ -415,7 +415,7 @@ class ReadPermitService:
         about = (
             purpose if emergency_id is None else EMERGENCY_PURPOSE,
             now_ms,
-            self._services.held_records.knowledge().known,
+            self._services.ingest_components.twins.facts_finder(),
             emergency_id,
         )
         return await in_thread(

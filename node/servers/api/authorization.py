@@ -440,7 +440,7 @@ def record_visibility_filter(request: Request, patient: bytes, services: NodeSer
                 return ()
             await services.part_links.refresh(patient)
             is_fresh = True
-        return await _select_covered(context, patient, records, services.held_records.knowledge().known)
+        return await _select_covered(context, patient, records, services.ingest_components.twins.facts_finder())
 
     return select_visible
 

@@ -10,9 +10,8 @@ A *delegate* acts for a patient, as a parent or a relative does. Two things can 
 A route filters its response where it can, and otherwise refuses it. Nothing is hidden from the operator here.
 """
 
-from collections.abc import Callable
 from dataclasses import replace
-from functools import cache, partial
+from functools import partial
 
 from starlette.requests import Request
 
@@ -24,7 +23,6 @@ from node.hospital.member.threads import in_thread
 from node.hospital.records.release.guardian_limits import NOTHING_CLOSED
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import ACCESSES, CONSENTS, PEOPLE, RECORDS, Patient
-from node.ledger.contracts.policy import RecordFacts
 from node.ledger.views.delegates import DelegateViewer, RestrictedDelegate, find_delegate_restrictions
 from node.ledger.views.disclosure import StateWithDisclosurePermits
 from node.ledger.views.rendering import EntryFilter, walk_linked_list
@@ -122,7 +120,7 @@ async def is_record_hidden_from_delegate(
     if delegate is None:
         return False
     await services.part_links.refresh_for([record])
-    known = await in_thread(_facts_finder(services, entry.patient), record, reads_only=True)
+    known = await in_thread(services.ingest_components.twins.facts_finder(), record, reads_only=True)
     if delegate.sees_record(state, record, known):
         return False
     if record in delegate.closed:
@@ -179,13 +177,6 @@ async def is_object_hidden(request: Request, services: NodeServices, id_kind: Id
     return id_kind is IdKind.RECORD and await is_record_hidden_from_delegate(request, services, object_id)
 
 
-def _facts_finder(services: NodeServices, patient: bytes) -> Callable[[bytes], RecordFacts | None]:
-    """Return a function that blocks, and gives what this member knows about a record and its denied twins."""
-    twins = cache(partial(services.ingest_components.twins.restricted_in, patient))
-    known = services.held_records.knowledge().known
-    return lambda record: (facts := known(record)) and twins().widen(record, facts)
-
-
 async def viewer_if_trail_filtered(
     request: Request, services: NodeServices, subject: bytes | None
 ) -> LedgerViewer | None:
@@ -201,7 +192,7 @@ async def viewer_if_trail_filtered(
         records = walk_linked_list(
             person.newest_record if isinstance(person, Patient) else None, partial(RECORDS.get, state), _ALL
         )
-        facts_of = _facts_finder(services, delegate.patient)
+        facts_of = services.ingest_components.twins.facts_finder()
         return frozenset(each for each, _ in records if delegate.sees_record(state, each, facts_of(each)))
 
     return DelegateViewer("", delegate=delegate, records=await in_thread(seen_records, reads_only=True))

@@ -137,9 +137,11 @@ def _restate(
 
 
 def _read_earlier_statement(workspace: PlanningWorkspace, name: str, version: bytes) -> list[NamedConversion]:
-    """Convert another original of a fact, unless a quotation could bring back an erased version of that fact."""
+    """Convert another original of a fact, unless a quotation could bring back an erased version, or the twin of one."""
     versions = workspace.chart.ids(workspace.chart.named(name))
-    return [] if any(map(workspace.components.fact_store.is_erased, versions)) else _read_quotable(workspace, version)
+    twins = workspace.components.twins.restricted_in(workspace.chart.patient).erased
+    is_erased = any(each in twins or workspace.components.fact_store.is_erased(each) for each in versions)
+    return [] if is_erased else _read_quotable(workspace, version)
 
 
 def _read_quotable(workspace: PlanningWorkspace, version: bytes) -> list[NamedConversion]:
