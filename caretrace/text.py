@@ -102,6 +102,11 @@ def decode_ascii_values(data: bytes) -> str:
     return data.decode(encoding, "surrogateescape" if encoding.startswith("utf-8") else "replace")
 
 
+def decode_keeping_bytes(data: bytes) -> str:
+    """Like ``decode_ascii_values``, for a text that is stored. Each unknown byte is spelled, as in "M%FCller"."""
+    return _UNDECODED.sub(lambda found: f"%{ord(found[0]) & 0xFF:02X}", decode_ascii_values(data))
+
+
 def has_undecoded_bytes(text: str) -> bool:
     """Tell whether a part of the result of ``decode_ascii_values`` was in a code page."""
     return _UNDECODED.search(text) is not None

@@ -33,6 +33,7 @@ import trio
 from starlette.responses import Response
 
 from caretrace.keys.encryption import BlobOpener, decrypt_stream
+from caretrace.text import encoding_of
 from node.formats.fhir.file_formats import is_markup, may_be_json
 from node.servers.api.responses import RETRY_AFTER_S, ProblemError, StreamedResponse, Write
 
@@ -155,7 +156,7 @@ class _Download:
     @property
     def outline(self) -> bytes | None:
         """What the gateway needs of the content; None if it needs all of it."""
-        is_wide = json.detect_encoding(self.head) not in ("utf-8", "utf-8-sig")
+        is_wide = not encoding_of(self.head).startswith("utf-8")
         if may_be_json(self.head):
             return None if is_wide or self.outliner.has_failed else bytes(self.outliner.outline)
         return (

@@ -137,7 +137,7 @@ async def test_a_message_in_a_code_page_that_nobody_states_loses_letters_but_not
         await send(framed(message), emr)
         await until(lambda: north.access_log.entries_of([f"{MRN}|7"]).lines)
 
-    assert [each.line.name for each in north.access_log.entries_of([f"{MRN}|7"]).lines] == ["J\ufffdrg M\ufffdller"]
+    assert [each.line.name for each in north.access_log.entries_of([f"{MRN}|7"]).lines] == ["J%F6rg M%FCller"]
 
 
 # --- Stopping, and gaps -----------------------------------------------------------------------------------------------
