@@ -150,10 +150,12 @@ async def _start_from_the_past(s: Scene) -> None:
     await _enter_numbers_again(s)
     refused = [each for each in s.ehr.messages[s.ehr.backed_up :] if not await s.ehr.deliver(each)]
     s.concerns_the_hospital()
-    for person in s.concerned:
-        person.reviews.add(s.at)
-    await s.town.let_pass(minutes=0, working_s=1)
-    await s.work_off_tasks()
+    # A decision releases the messages that have waited for it. Those may make a task, as a merge that is undone does.
+    for _ in range(2):
+        for person in s.concerned:
+            person.reviews.add(s.at)
+        await s.town.let_pass(minutes=0, working_s=1)
+        await s.work_off_tasks()
     for message in refused:
         await s.ehr.deliver(message)
     await s.back_up()
