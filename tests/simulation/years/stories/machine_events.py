@@ -134,6 +134,13 @@ async def _start_from_the_past(s: Scene) -> None:
         fact.was_restored |= fact.hospital == s.at
         if fact.hospital == s.at and fact.now.labels and any(each.label for each in fact.now.owner.exclusions):
             fact.embargoed_until_s = s.now_s + 72 * 3600
+    # A document marks the allergies that it omits. If it is lost, so are their newest versions.
+    listed = [
+        each for each in s.world.facts if each.hospital == s.at and each.original and each.kind == "AllergyIntolerance"
+    ]
+    lost_lists = {each.now.owner for each in listed if each.now.since_s > s.world.backed_up_s[s.at]}
+    for fact in listed:
+        fact.is_lost |= fact.now.owner in lost_lists and not fact.is_erased
     s.judge.lose_log(s.at, s.world.backed_up_s[s.at])
     site.start()
     await network.settle()

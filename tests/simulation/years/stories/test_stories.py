@@ -205,7 +205,7 @@ MEETINGS = {
     "a retired MRN gets no chart": "change_phone correct_number admit declare_treatment change_phone",
     "choices outlast a lost key": "get_key grant keep_private recover_at_desk revoke",
     "a withdrawal outlasts a restore": "admit import_ccda back_up withdraw_original restore",
-    "a list's lost mark hides no allergy": "admit import_ccda back_up import_ccda restore",
+    "a list's lost mark is a gap": "admit import_ccda back_up import_ccda restore",
     "a narrative follows its facts": "admit get_key grant import_ccda import_ccda exclude_record",
     "a successor withdraws an original": "admit import_hl7_result merge_hospital withdraw_original",
     "a lookalike hides no loss": "import_record roll_back import_record bring_to_emergency_ward",
