@@ -33,7 +33,7 @@ import msgspec
 
 from caretrace.client.errors import CareTraceError
 from caretrace.protocol.record import TAGS_MAX
-from caretrace.text import EncodingError, decode_text
+from caretrace.text import EncodingError, decode_text, encoding_of
 from cli.commands.patient.names import StatedPatientIdentity
 from cli.commands.record.encodings import in_stated_encoding
 from cli.layout import is_brief, printable
@@ -227,11 +227,14 @@ def _read_file(path: Path, encoding: str, read: ParsedFhirFiles, *, is_alone: bo
         found = _hl7_messages(path, content)
         meta = None
     else:
-        data = decode_text(content).encode()
-        if path.suffix.lower() in _LINES:
-            found, meta = _without_bundles(_entries_in_lines(data), read.notes)
+        if encoding_of(content) == "utf-8":
+            decode_text(content)  # Only a check: a large file is not copied twice.
         else:
-            found, meta = _bundle_or_resources(data, read.notes, is_alone=is_alone)
+            content = decode_text(content).encode()
+        if path.suffix.lower() in _LINES:
+            found, meta = _without_bundles(_entries_in_lines(content), read.notes)
+        else:
+            found, meta = _bundle_or_resources(content, read.notes, is_alone=is_alone)
     entries = [entry for entry in found if entry]
     read.labels.extend(
         [each for each in bundle_level_labels(meta, (e.resource for e in entries)) if each not in read.labels]
