@@ -62,8 +62,10 @@ def test_a_network_of_version_3_4_or_5_votes_itself_up_in_one_round(
         try:
             until(lambda: len(ask(network, "members proposals --open --node south")["proposals"]) == 2)
             goal = ask(network, "members proposals --open --node south")["proposals"][-1]["proposal"]
-            for member in ("south", "east", "west"):
+            for member in ("south", "east"):
                 network.ask(*by(network, member, f"vote {goal}"))
+            # Three votes accept a step, so north may have completed them all.
+            network.ask(*by(network, "west", f"vote {goal} --if-needed"))
             proposed = json.loads(proposing.communicate(timeout=60)[0])
         finally:
             proposing.kill()

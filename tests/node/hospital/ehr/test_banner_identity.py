@@ -72,4 +72,6 @@ async def test_a_placeholder_tells_another_hospital_no_name_that_its_patients_ch
 
     await north.node.chart_holds.freeze(north.chart("1"), ChangeAttribution(0, "desk", "claim in doubt"))
 
-    assert await banner(south, north.chart("2")) == ("Trauma Unknown", "1900-01-01", "2")
+    await south.region.settle()
+    named, _ = await south.node.patient_details.names_of([north.chart("2")], ELI.key)
+    assert not named, "a freeze closes the merged chart too"
