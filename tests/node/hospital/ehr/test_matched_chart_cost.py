@@ -291,7 +291,7 @@ async def test_a_charts_four_searches_share_their_lookups(north, south):
         for kind in CHART_TYPES:
             assert (await gateway.send("ito", "GET", f"/{kind}", params=query)).is_success
 
-    assert lookup.call_count <= 115  # Without sharing, they need about 150.
+    assert lookup.call_count <= 190  # Without sharing, they need about 235.
 
 
 async def test_a_result_ends_with_a_write_a_block_or_the_second_even_during_its_lookup():

@@ -64,6 +64,11 @@ async def settle_deposits(made: Hospitals) -> None:
         nursery.cancel_scope.cancel()
 
 
+def contents_and_keys(hospitals: Hospitals) -> list[str]:
+    """What north has, apart from the keyed digests by which it recognises an erased record, and their key."""
+    return [each for each in hospitals.north.files() if not each.startswith(("datakeys/known-", "datakeys/names.key"))]
+
+
 async def test_what_the_patient_wants_erased_goes_with_its_key_and_the_ledger_says_so(hospitals: Hospitals) -> None:
     north = erasures(hospitals, hospitals.north)
     await settled(north)
@@ -73,7 +78,7 @@ async def test_what_the_patient_wants_erased_goes_with_its_key_and_the_ledger_sa
     await settled(north)
 
     assert len(before) == 2
-    assert hospitals.north.files() == []
+    assert contents_and_keys(hospitals) == []
     assert holder(hospitals).destroyed_ms is not None
 
 
@@ -119,14 +124,14 @@ async def test_what_a_law_keeps_is_kept_for_its_years_and_then_destroyed(hospita
 
     await settled(north)
     kept = holder(hospitals)
-    still_there = hospitals.north.files()
+    still_there = contents_and_keys(hospitals)
     hospitals.chain.wait(12 * 366 * DAY_S)
     hospitals.chain.register(Actor("in time"))
     await settled(north)
 
     assert (kept.basis, kept.destroyed_ms, len(still_there)) == ("legal-obligation", None, 2)
     assert kept.until_s == 2_114_380_799  # The record is of 2026: until the end of 2036
-    assert hospitals.north.files() == []
+    assert contents_and_keys(hospitals) == []
     assert holder(hospitals).destroyed_ms is not None
 
 
