@@ -6,7 +6,7 @@ fault. Rehearsals and test networks need no second place.
 """
 
 from caretrace.hosts import is_loopback
-from caretrace.keys.keyfile import load_key_file
+from caretrace.keys.keyfile import KeyFileDamagedError, load_key_file
 from node.settings.config import Config, parse_multiaddr
 from node.settings.home import Home
 
@@ -16,7 +16,10 @@ def needs_backups(home: Home, config: Config) -> bool:
     if config.second_place != "backups":
         return False
     is_reachable = not all(is_loopback(parse_multiaddr(each)[0]) for each in config.listen)
-    return is_reachable or (home.key_file.exists() and load_key_file(home.key_file).is_sealed)
+    try:
+        return is_reachable or (home.key_file.exists() and load_key_file(home.key_file).is_sealed)
+    except KeyFileDamagedError:
+        return True  # Nothing shows that it is a test node. The watch of the home reports the file.
 
 
 def lacks_second_place(home: Home, config: Config) -> bool:
