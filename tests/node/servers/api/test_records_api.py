@@ -98,7 +98,8 @@ async def test_a_record_that_cannot_be_taken_is_refused_by_name_and_leaves_nothi
         answer = await add(client, **query)
 
     assert (answer.status_code, answer.json()["code"], answer.json().get("field")) == (400, code, field)
-    assert north.files() == []
+    # The member's own key of names is made at its first use.
+    assert {*north.files()} <= {"datakeys/names.key"}
 
 
 async def test_a_full_disk_is_507_and_leaves_nothing(
