@@ -4,7 +4,7 @@ import { Trouble } from './errors.js';
 import { sign } from './keys.js';
 
 const AT_ONCE_MAX = 6; // The node answers 8 requests of a person at once; other windows of theirs ask too.
-const PROTOCOL_NEWEST = 8; // As in receipt.js, which the first page does not load.
+const PROTOCOL_NEWEST = 9; // As in receipt.js, which the first page does not load.
 const TRIES_MAX = 5;
 const CLOCK_TRIES_MAX = 3;
 export const HISTORY_MISSING = 'history.incomplete';
