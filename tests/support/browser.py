@@ -36,6 +36,23 @@ _FIND = """
       .find((each) => (each.innerText ?? '').includes(arguments[1]));
     if (!found) return null;
     """
+# The pages drop the second click of a double click. So clicks carry the time that the test says, not the machine's.
+_CLICK_LATER = """
+    window.clickedMs = (window.clickedMs ?? 0) + arguments[0];
+    Object.defineProperty(MouseEvent.prototype, 'timeStamp', { configurable: true, value: window.clickedMs });
+    addEventListener('click', (click) => { window.lastClick = click; }, { capture: true, once: true });
+    """
+_UNDER_POINTER = """
+    const { clientX: x, clientY: y } = window.lastClick;
+    const second = document.querySelector('.question .grave') ?? document.elementFromPoint(x, y);
+    const { width, height } = second.getBoundingClientRect();
+    const place = `left: ${x - width / 2}px; top: ${y - height / 2}px; width: ${width}px`;
+    second.style.cssText = `position: fixed; z-index: 9; ${place}`;
+    let hasCounted = false;
+    second.addEventListener('click', () => { hasCounted = true; }, { once: true });
+    window.endSecondClick = () => { second.style.cssText = ''; return hasCounted; };
+    return second;
+    """
 
 
 class PageError(AssertionError):
@@ -127,9 +144,21 @@ class Browser:
             time.sleep(0.05)
         return answer
 
-    def press(self, selector: str, text: str = "") -> None:
-        """Press the first such element that is shown, as a finger or mouse would."""
-        self._use(selector, text, lambda element: self._ask(f"/element/{element}/click"))
+    def press(self, selector: str, text: str = "", *, is_double: bool = False) -> None:
+        """Press the first such element that is shown, as a finger or mouse would.
+
+        A button that asks a question always gets a double click, whose second half lands on "Yes" and must not count.
+        """
+
+        def click(element: str) -> None:
+            asks = self.run(_CLICK_LATER + "return arguments[1].matches('.sure > button')", 2000, {_ELEMENT: element})
+            self._ask(f"/element/{element}/click")
+            if asks or is_double:
+                second = self.run(_CLICK_LATER + _UNDER_POINTER, 150)
+                self._ask(f"/element/{second[_ELEMENT]}/click")
+                assert not self.run("return window.endSecondClick()"), f"a double click on {selector} counts twice"
+
+        self._use(selector, text, click)
 
     def write(self, selector: str, text: str) -> None:
         """Replace what a field says, or choose a file by its path."""

@@ -81,7 +81,8 @@ function noResearch(here, consents) {
     await here.show();
     say(words('guardian.researchDone'));
   });
-  return !isExcluded && h('div', { class: 'part' }, twice('no-research', words('guardian.research'), words('guardian.researchSure'), block));
+  return !isExcluded && h('div', { class: 'part' }, twice('no-research', words('guardian.research'),
+    words('guardian.researchAsk', { who: here.names.patient(here.patient) }), words('guardian.researchSure'), block));
 }
 
 /** Somebody has changed hospital. Whatever names them sleeps until the patient agrees. */

@@ -53,7 +53,7 @@ function card(here, { team, practitioners }, consents, known) {
     h('ul', { class: 'lines' }, practitioners.map((did) => h('li', {},
       h('div', { class: 'tight' }, h('p', {}, h('strong', {}, names.person(did).name)), h('p', { class: 'soft' }, names.person(did).about)),
       names.isUnnamed(did) && naming(here, did),
-      sure(`out-${did.slice(-6)}`, words('team.takeOut'), words('team.sure'), takeOut(did))))),
+      sure(`out-${did.slice(-6)}`, words('team.takeOut'), words('team.ask', { who: names.person(did).name }), words('team.sure'), takeOut(did))))),
     offers('allowed') && (named.length ? named.map((consent) => h('div', { class: 'tight' }, h('p', {}, sentence(here, consent)), terms(here, consent)))
       : h('p', {}, words('team.readsNothing'))),
     offers('let-in') && h('div', { class: 'row' },

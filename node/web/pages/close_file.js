@@ -188,5 +188,6 @@ export async function closing(here, consents, activated) {
     told.map((key) => h('p', {}, words(`close.${key}`))),
     activated.length ? h('p', {}, h('strong', {}, words('close.also', { hospitals: here.names.hospitals(activated.map(({ member }) => member)) }))) : null,
     kept ? h('p', { class: 'card alarm', id: 'not-erased' }, kept) : null,
-    sure('close', words(isClosed ? 'close.eraseRest' : 'close.button'), words('close.sure'), close))));
+    sure('close', words(isClosed ? 'close.eraseRest' : 'close.button'),
+      words(isOwn ? 'close.ask' : 'close.askFor', { who: here.names.patient(patient) }), words('close.sure'), close))));
 }

@@ -71,6 +71,6 @@ function card(here, member, copies, canTakeBack) {
     !canTakeBack && h('p', { class: 'soft' }, words('copies.notYet')),
     mayTakeBack && [
       h('p', { class: 'soft' }, words('copies.again'), ' ', h('a', { href: '#allowed' }, words('page.allowed'))),
-      sure(`take-back-${member}`, words('copies.takeBack'), words('copies.sure'), takeBack),
+      sure(`take-back-${member}`, words('copies.takeBack'), words('copies.ask', { hospital }), words('copies.sure'), takeBack),
     ]);
 }

@@ -37,7 +37,8 @@ function offerErasure(here, id, record, why) {
     await here.show();
     say(words(isFinished ? 'requesting.erased' : 'unfinished.said'), !isFinished);
   });
-  return html`<div class="stack"><p>${why} ${words('requesting.eraseDanger')}</p>${sure(`erase-${id}`, words('records.erase'), words('requesting.erase'), erase)}</div>`;
+  return html`<div class="stack"><p>${why} ${words('requesting.eraseDanger')}</p>
+    ${sure(`erase-${id}`, words('records.erase'), words('requesting.eraseAsk'), words('requesting.erase'), erase)}</div>`;
 }
 
 /**

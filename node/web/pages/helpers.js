@@ -52,7 +52,7 @@ function card(here, each, covered) {
       h('p', { class: 'soft' }, may(each.scopes.map((scope) => words(`scope.${scope}`)), each.until)),
       !each.attested_by.length && h('p', { class: 'soft' }, covered),
       each.attested_by.length > 0 && h('p', { class: 'soft' }, words('helpers.guardian', { hospitals: names.hospitals(each.attested_by) }))),
-    sure(`end-${each.delegate.slice(-6)}`, words('allowed.takeBack'), words('allowed.sure'), end),
+    sure(`end-${each.delegate.slice(-6)}`, words('allowed.takeBack'), words('helpers.endAsk', { who: names.person(each.delegate).name }), words('allowed.sure'), end),
     each.scopes.includes('read') && summary(words('helpers.hide'), hiding(here, each.delegate)),
     names.isUnnamed(each.delegate) && naming(here, each.delegate));
 }

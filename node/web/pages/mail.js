@@ -38,7 +38,7 @@ function current(mailbox, off, keep) {
   return h('section', { class: `card stack${isDoubtful ? ' alarm' : ''}`, id: 'confirmed' }, withAddress('mail.goTo', mailbox),
     mailbox.refused && h('p', {}, words('mail.refused')),
     mailbox.by_earlier_key && [h('p', {}, words('mail.earlierKey')), h('p', {}, h('button', { onclick: keep }, words('mail.mine')))],
-    sure('mail-off', words('mail.off'), words('mail.offSure'), off));
+    sure('mail-off', words('mail.off'), words('mail.offAsk', mailbox), words('mail.offSure'), off));
 }
 
 function waiting(mailbox, confirm, again, cancel) {

@@ -150,5 +150,6 @@ function withdrawal(here, { id, kind, hospital, patient, outcome }) {
     say(words('messages.withdrawn', { hospital: here.names.hospital(hospital) }));
   });
   const label = words(outcome ? 'messages.erase' : kind === 'erasure' ? 'messages.withdrawErasure' : 'messages.withdraw');
-  return html`<div class="withdrawal no-print">${sure(`withdraw-${id}`, label, words('messages.eraseSure'), withdraw)}</div>`;
+  const text = words('messages.eraseAsk', { hospital: here.names.hospital(hospital) });
+  return html`<div class="withdrawal no-print">${sure(`withdraw-${id}`, label, text, words('messages.eraseSure'), withdraw)}</div>`;
 }

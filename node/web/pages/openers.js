@@ -60,6 +60,9 @@ async function sendBoxes(here) {
   return stored;
 }
 
+const titleOf = ({ kind, place, made_on: device }) =>
+  words(kind === 'sheet' ? 'openers.sheet' : device ? 'openers.passkeyOn' : 'openers.passkey', { device, number: numberOf(place) });
+
 function listOf(here, kept) {
   const { me, network, names } = here;
   const openers = openersOf(me, kept);
@@ -71,18 +74,19 @@ function listOf(here, kept) {
   const other = kept.other_copy;
   return h('section', { class: 'card stack' },
     h('ul', { class: 'lines', id: 'boxes' }, openers.map((box, number) => h('li', { 'data-kind': box.kind }, described(box),
-      sure(`remove-${number}`, words('openers.remove'), words(openers.length > 1 ? 'openers.removeSure' : 'openers.removeLast'), remove(box.place))))),
+      sure(`remove-${number}`, words('openers.remove'), words('openers.removeAsk', { what: titleOf(box) }),
+        words(openers.length > 1 ? 'openers.removeSure' : 'openers.removeLast'), remove(box.place))))),
     h('p', { id: 'other-copy', class: other?.confirmed && 'soft' }, !other ? words('openers.noCopy')
       : words(other.confirmed ? 'openers.copied' : 'openers.notCopied', { hospital: names.hospital(other.member) })),
     h('p', { class: 'soft' }, words('openers.removeHint')));
 }
 
 /** What tells an opener from the others. Only this hospital's node knows the devices, and the sign-ins on its own pages. */
-function described({ kind, place, site, made_s: madeS, made_on: madeOn, used_s: usedS, used_on: usedOn }) {
-  const title = words(kind === 'sheet' ? 'openers.sheet' : madeOn ? 'openers.passkeyOn' : 'openers.passkey', { device: madeOn, number: numberOf(place) });
+function described(box) {
+  const { site, made_s: madeS, used_s: usedS, used_on: usedOn } = box;
   const use = site && site !== location.hostname ? words('openers.elsewhere', { site })
     : words(!usedS ? 'openers.unused' : usedOn ? 'openers.usedOn' : 'openers.used', { time: time(usedS * 1000), device: usedOn });
-  return h('div', {}, h('p', {}, h('strong', {}, title)), h('p', { class: 'soft' }, words('openers.made', { time: time(madeS * 1000) })), h('p', { class: 'soft' }, use));
+  return h('div', {}, h('p', {}, h('strong', {}, titleOf(box))), h('p', { class: 'soft' }, words('openers.made', { time: time(madeS * 1000) })), h('p', { class: 'soft' }, use));
 }
 
 /** Four digits by which a patient tells their openers apart. */

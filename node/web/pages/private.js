@@ -12,7 +12,7 @@ import { recordTitles } from './record_titles.js';
 import { backToSharing } from './sharing/consequence.js';
 import { html, omitted, stateful } from './template.js';
 import { recordsOf, stateOf, TOPICS } from './topics.js';
-import { doing, say, troubleWords } from './view.js';
+import { doing, focusQuestion, question, say, troubleWords } from './view.js';
 
 /**
  * @typedef {import('./topics.js').Topic} Topic
@@ -166,26 +166,22 @@ const setting = ({ here, update }, topic, wish) => doing(async (/** @type {HTMLE
 const askingFirst = ({ update }, id) => () => {
   say('');
   update({ asking: id });
-  document.getElementById(`${id}-question`)?.focus();
+  focusQuestion(id);
 };
 
 /**
  * @param {Page} page
  * @param {string} id
- * @param {string} question
+ * @param {string} text
  * @param {string} yes
  * @param {unknown} act
  */
-function confirmation({ state, update }, id, question, yes, act) {
+function confirmation({ state, update }, id, text, yes, act) {
   function cancel() {
     update({ asking: '' });
     document.getElementById(id)?.focus();
   }
-  return state.asking !== id ? omitted : html`<div class="question stack">
-    <p id="${id}-question" tabindex="-1">${question}</p>
-    <div class="row"><button class="grave" id="${id}-sure" @click=${act}>${yes}</button>
-      <button @click=${cancel}>${words('app.no')}</button></div>
-  </div>`;
+  return state.asking !== id ? omitted : question(id, text, yes, act, cancel);
 }
 
 /**

@@ -52,7 +52,7 @@ function pending(here, { started_by: by, finishes, desk }) {
   return h('section', { class: 'card alarm stack', id: 'pending' }, h('p', { class: 'kind' }, icon('alert'), words('recovery.pending')),
     h('p', {}, words('recovery.says', { who: here.names.person(desk ?? by).name })), until && h('p', {}, until),
     desk && h('p', {}, words('deskRecovery.stopEnds')),
-    sure('object', words('recovery.stop'), words('recovery.stopSure'), object));
+    sure('object', words('recovery.stop'), words('recovery.stopAsk', { who: here.names.person(desk ?? by).name }), words('recovery.stopSure'), object));
 }
 
 function choosing(here, desk) {

@@ -165,7 +165,7 @@ async function atTheDesk(here) {
         h('div', { class: 'row' },
           here.keyFile && h('button', { id: 'save-again', onclick: () => keepFile(here.keyFile, me) }, words('register.saveAgain')),
           h('a', { class: 'button', href: '#backup' }, words('backup.print')))),
-      sure('start-again', words('register.startAgain'), words('register.startAgainSure'), startAgain)),
+      sure('start-again', words('register.startAgain'), words('register.startAgainAsk'), words('register.startAgainSure'), startAgain)),
   ];
 }
 

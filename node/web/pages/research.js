@@ -175,9 +175,12 @@ function offerOf(here, about, chosen, enrols) {
   });
   return [
     enrols && h('p', {}, words('research.enrolFacts')),
-    sure(`join-${about.study}`, words('research.join'), words('research.joinSure'), join),
+    sure(`join-${about.study}`, words('research.join'), words('research.joinAsk', { study: studyTitle(here.names, about) }), words('research.joinSure'), join),
   ];
 }
+
+/** @type {(names: any, about: any) => string} */
+const studyTitle = (names, { title, member }) => title ?? words('study.untitled', { hospital: names.hospital(member) });
 
 /** @type {(here: Here, studies: any[]) => Promise<unknown>} */
 const permitOnly = ({ me, network }, studies) => setRule(me, network, {
@@ -278,7 +281,8 @@ function card(here, about, { takesPart, isPaused, isGranted, hasLeft, hasChanged
       && h('p', {}, words('research.left'), ' ', isOpen && mayRead && words('research.consented')),
     isGranted && h('p', { class: 'soft' }, words('research.leaveSeen')),
     isOut ? h('p', { class: 'left' }, words('research.left'))
-      : sure(`leave-${about.study}`, words('research.leave'), words(enrols ? 'research.leaveNow' : 'research.leaveSure'), leave));
+      : sure(`leave-${about.study}`, words('research.leave'), words('research.leaveAsk', { study: studyTitle(here.names, about) }),
+        words(enrols ? 'research.leaveNow' : 'research.leaveSure'), leave));
 }
 
 /**
@@ -308,11 +312,11 @@ async function resultsLine(me, study) {
  * @param {...unknown} more
  */
 export function studyCard(names, about, consents, ...more) {
-  const { study, title, summary, contact, member, permission, modifiers, diseases, categories, end, plan } = about;
+  const { study, summary, contact, member, permission, modifiers, diseases, categories, end, plan } = about;
   const hospital = names.hospital(member);
   const kind = diseases.length ? 'study.disease' : permission.endsWith('HMB') ? 'study.medical' : 'study.general';
   return h('article', { class: 'card tight', 'data-study': study },
-    h('p', {}, h('strong', {}, title ?? words('study.untitled', { hospital }))), summary && h('p', {}, summary),
+    h('p', {}, h('strong', {}, studyTitle(names, about))), summary && h('p', {}, summary),
     h('p', { class: 'soft' }, words(kind, { hospital, diseases: listed(diseases) }), ' ',
       words(isNonProfit(modifiers.map(code)) ? 'study.noProfit' : 'study.mayProfit'), ' ',
       words('study.reads', { what: namedKinds(categories), day: day(end) })),

@@ -62,6 +62,8 @@ export default {
   'judge.readNothing': 'Mit diesem Notfallzugriff wurde noch nichts gelesen.',
   'judge.justified': 'Es war ein Notfall',
   'judge.unjustified': 'Es war kein Notfall',
+  'judge.justifiedAsk': 'War es ein Notfall, als {who} die Akte von {patient} geöffnet hat?',
+  'judge.unjustifiedAsk': 'Hat {who} die Akte von {patient} ohne Notfall geöffnet? Dieses Urteil ist endgültig.',
   'judge.justifiedSure': 'Speichern: Es war ein Notfall',
   'judge.unjustifiedSure': 'Speichern: Es war kein Notfall',
   'judge.consequences': 'War es kein Notfall, braucht diese Person für jeden Notfall ein zweites Krankenhaus, bis ein solcher als gerechtfertigt beurteilt wird. Auch der nächste Notfall bei {hospital} braucht eines, gleich wer ihn öffnet. Das verzögert auch echte Notfälle.',

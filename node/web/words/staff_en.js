@@ -62,6 +62,8 @@ export default {
   'judge.readNothing': 'They have not used this emergency access to read anything yet.',
   'judge.justified': 'It was an emergency',
   'judge.unjustified': 'It was no emergency',
+  'judge.justifiedAsk': 'Was it an emergency when {who} opened the records of {patient}?',
+  'judge.unjustifiedAsk': 'Did {who} open the records of {patient} without an emergency? This verdict is final.',
   'judge.justifiedSure': 'Record that it was an emergency',
   'judge.unjustifiedSure': 'Record that it was no emergency',
   'judge.consequences': 'If it was no emergency, this person needs a second hospital for each emergency, until one of those is found justified. The next emergency of anybody at {hospital} needs a second hospital too. This also delays real emergencies.',

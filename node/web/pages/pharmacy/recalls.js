@@ -140,7 +140,7 @@ function recallCard(here, feed, recall) {
  * @param {Feed} feed
  * @param {EnteredRecall} recall
  */
-function origin({ me, names }, feed, { recall, reference, entered, entered_by: by }) {
+function origin({ me, names }, feed, { recall, gtin, product, lots, reference, entered, entered_by: by }) {
   const who = by ? names.person(by).name : words('recalls.operator');
   const undo = trying(async () => {
     const { patients } = await post(me, '/v1/counter/recalls/undo', { recall });
@@ -150,7 +150,7 @@ function origin({ me, names }, feed, { recall, reference, entered, entered_by: b
   return html`
     <div class="row spread origin">
       <p class="soft">${words('recalls.origin', { reference, who, when: time(entered) })}</p>
-      ${sure(`undo-${recall}`, words('recalls.undo'), words('recalls.undoSure'), undo)}
+      ${sure(`undo-${recall}`, words('recalls.undo'), words('recalls.undoAsk', { product: product?.name ?? gtin, lots: lots.join(', ') }), words('recalls.undoSure'), undo)}
     </div>`;
 }
 

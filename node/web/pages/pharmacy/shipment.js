@@ -91,9 +91,10 @@ export function shipmentCard({ names }, { shipment, sender, time, until, documen
     if (goods.packs.length || goods.containers.length) await answer('receive', { shipment, ...goods }, 'receiving.receivedPart');
     else say(words('receiving.nothingNamed'), true);
   });
-  const refuse = sure(`refuse-${shipment}`, words('receiving.refuse'), words('receiving.refuseSure'),
+  const from = { sender: names.hospital(sender) };
+  const refuse = sure(`refuse-${shipment}`, words('receiving.refuse'), words('receiving.refuseAsk', from), words('receiving.refuseSure'),
     trying(() => answer('receive', { shipment, accept: false }, 'receiving.refused')));
-  const missing = sure(`missing-${shipment}`, words('receiving.missing'), words('receiving.missingSure'),
+  const missing = sure(`missing-${shipment}`, words('receiving.missing'), words('receiving.missingAsk', from), words('receiving.missingSure'),
     trying(() => answer('missing', { shipment }, 'receiving.reported')));
   // Reporting a shipment as missing quarantines all its packs.
   const isReported = [...lines, ...containers.flatMap((each) => each.lines)].every((line) => line.quarantined_packs === line.packs);

@@ -57,7 +57,7 @@ function exceptionCard(here, { consent, provision, lifted_by: liftedBy }, place)
       provision.tags.length > 0 && [h('p', {}, words('stays.topics', { topics: labelWords(provision.labels) })), h('p', { class: 'soft' }, words('stays.alsoHidden'))],
       terms(here, { kind: 'exclusion', provision: { ...provision, purposes: [], categories: [], tags: [] } }),
       h('p', { class: 'soft' }, words(liftedBy ? 'stays.becauseEnded' : 'stays.because'))),
-    liftedBy && sure(`lift-${place}`, words('stays.lift'), words('stays.liftSure'), lift));
+    liftedBy && sure(`lift-${place}`, words('stays.lift'), words('stays.liftAsk', { who }), words('stays.liftSure'), lift));
 }
 
 /**

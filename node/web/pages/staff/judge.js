@@ -71,5 +71,6 @@ function verdict(here, each, found) {
     await (here.argument ? here.go('inbox') : here.show());
     say(words('judge.done'));
   });
-  return sure(`${found}-${each.case.slice(-6)}`, words(`judge.${found}`), words(`judge.${found}Sure`), judge, words('app.back'));
+  const text = words(`judge.${found}Ask`, { who: here.names.person(each.practitioner).name, patient: here.names.patient(each.patient) });
+  return sure(`${found}-${each.case.slice(-6)}`, words(`judge.${found}`), text, words(`judge.${found}Sure`), judge);
 }
