@@ -4,7 +4,6 @@ Each ``find_`` function yields the risks of one action. ``warn_or_refuse_on_risk
 """
 
 import os
-import sys
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from enum import Enum
@@ -37,8 +36,7 @@ class Severity(Enum):
     """Who is stopped by a risk, unless they give ``--force``."""
 
     NOTICE = "nobody"
-    DISRUPTION = "a person at a terminal; a script gets a warning, so that it keeps working"
-    WRONG_RESULT = "everybody"
+    HARM = "everybody: a script is refused as a person is"
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,10 +55,8 @@ def warn_or_refuse_on_risks(risks: Iterable[Risk], *, force: bool) -> None:
     Raises:
         CareTraceError: the command must not go on.
     """
-    is_attended = all(each is not None and each.isatty() for each in (sys.stdin, sys.stdout))
-    refused = [] if force else [Severity.WRONG_RESULT, *[Severity.DISRUPTION] * is_attended]
     found = list(risks)
-    worst = next((each for severity in refused for each in found if each.severity is severity), None)
+    worst = None if force else next((each for each in found if each.severity is Severity.HARM), None)
     for each in found:
         if each is not worst:
             print_status(f"warning: {each.what}" + (f"\n  try: {each.remedy}" if each.remedy and not force else ""))
@@ -117,7 +113,7 @@ def find_environment_risks(home: Home) -> Iterator[Risk]:
         here = parse_config(running.text.encode(), os.environ)
         if changed := sorted({*find_changed_settings(config, here)} - {"log_level", "advertise"}):
             what = f"the node was started with other environment variables, so these would change: {', '.join(changed)}"
-            yield Risk("config.environment_differs", Severity.WRONG_RESULT, what, "set them as they were")
+            yield Risk("config.environment_differs", Severity.HARM, what, "set them as they were")
 
 
 def find_quorum_risks(status: Status, member: str) -> Iterator[Risk]:
@@ -136,9 +132,7 @@ def find_quorum_risks(status: Status, member: str) -> Iterator[Risk]:
         f"a block needs {status.quorum.need} of {format_count(len(status.validators), 'validator')}"
     )
     remedy = "wait until all validators vote again" if absent else "agree on a time with the other members"
-    yield Risk(
-        "network.would_stop", Severity.DISRUPTION, ", and ".join(filter(None, (what, format_list(absent)))), remedy
-    )
+    yield Risk("network.would_stop", Severity.HARM, ", and ".join(filter(None, (what, format_list(absent)))), remedy)
 
 
 def find_rekey_risks(status: Status, member: str, *, is_home_running: bool) -> Iterator[Risk]:
@@ -161,7 +155,7 @@ def find_rekey_risks(status: Status, member: str, *, is_home_running: bool) -> I
 def rekey_while_running_risk(member: str, evidence: str) -> Risk:
     """Return the risk of replacing a member's keys while its node runs somewhere else."""
     what = f"new keys would shut out the running node of {member}, with its newer records ({evidence})"
-    return Risk("node.runs_elsewhere", Severity.WRONG_RESULT, what, _SECOND_NODE_REMEDY)
+    return Risk("node.runs_elsewhere", Severity.HARM, what, _SECOND_NODE_REMEDY)
 
 
 def find_running_node_with_same_key(config: Config, node_key: bytes) -> str | None:
@@ -184,13 +178,13 @@ def find_address_change_risks(home: Home, before: Config, after: Config) -> Iter
     for address in after.advertise:
         if other := find_peer_at(home, after.name, address):
             what = f"{address} is the address of {other}, so nobody could dial {after.name}"
-            yield Risk("address.in_use", Severity.WRONG_RESULT, what, "check --host and --port")
+            yield Risk("address.in_use", Severity.HARM, what, "check --host and --port")
             return
     own_ports = {parse_multiaddr(each)[1] for each in before.listen}
     for host, port in map(parse_multiaddr, after.listen):
         if port not in own_ports and is_port_taken(host, port):
             what = f"another program listens on port {port}, so the node could not start again"
-            yield Risk("address.in_use", Severity.WRONG_RESULT, what, "stop that program, or choose another --port")
+            yield Risk("address.in_use", Severity.HARM, what, "stop that program, or choose another --port")
             return
 
 
@@ -212,4 +206,4 @@ def find_removal_risks(session: Session, status: Status, member: str) -> Iterato
     if effect.unreadable_records:
         count = ("" if effect.counted_all else "at least ") + format_count(effect.unreadable_records, "record")
         what = f"{count} that only {member} holds would become unreadable"
-        yield Risk("member.holds_records", Severity.DISRUPTION, what, merger)
+        yield Risk("member.holds_records", Severity.HARM, what, merger)

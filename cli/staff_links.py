@@ -4,7 +4,7 @@ import shlex
 from collections.abc import Mapping, Sequence
 
 from caretrace.answers.staff_links import LinkedPerson
-from caretrace.client.errors import CareTraceError, usage_error
+from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.lookup import call_operation, fetch_person
 from caretrace.client.names import fetch_staff_names, find_practitioner
 from caretrace.client.session import Session
@@ -54,20 +54,31 @@ def find_known_practitioner(session: Session, typed: str) -> str:
     return person.did
 
 
-def ask_about_namesakes(session: Session, name: str) -> dict[str, bool]:
-    """Ask, for each of the member's practitioners with this name, whether it is the same person; return that by DID.
+def settle_namesakes(session: Session, own: str, name: str, *, is_other: bool, may_ask: bool) -> dict[str, bool]:
+    """Return, for each of the member's other practitioners with this name, whether it is the same person.
 
-    Before protocol version 8, no answer could be carried out, so nothing is asked.
+    Before protocol version 8, no answer could be carried out, so none is needed. Nor is one for a renewal.
+
+    Raises:
+        CareTraceError: nobody has said it, and nobody can be asked. A blocked person might read again.
     """
     answers: dict[str, bool] = {}
-    if session.status.protocol.version < FORMER_DIDS_SINCE:
+    namesakes = _namesakes(session, name) if session.status.protocol.version >= FORMER_DIDS_SINCE else []
+    if own in namesakes:
         return answers
-    for did in _namesakes(session, name):
-        if did not in answers:
-            other = fetch_person(session, did)
-            about = f"{session.wallet.shown(did)}, {other.role}, {other.status}"
-            question = f"{name} is known here: {about}. Is this the same person?"
-            answers |= dict.fromkeys([did, *(other.former_dids or ())], ask_yes_or_no(printable(question), "--same-as"))
+    for did in namesakes:
+        if did in answers:
+            continue
+        other = fetch_person(session, did)
+        if own in (other.former_dids or ()):
+            continue
+        shown = session.wallet.shown(did)
+        known = f"{name} is known here: {shown}, {other.role}, {other.status}"
+        if not (is_other or may_ask):
+            hint = f"for the same person, add --same-as {shlex.quote(shown)}. Otherwise add --other-person"
+            raise CareTraceError("staff.name_known", known, exit_code=Exit.REFUSED, hint=hint)
+        is_same = not is_other and ask_yes_or_no(printable(f"{known}. Is this the same person?"), "--same-as")
+        answers |= dict.fromkeys([did, *(other.former_dids or ())], is_same)
     return answers
 
 

@@ -12,6 +12,7 @@ from caretrace.client.http import NodeClient
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.members import ProposeJoining
 from cli.command import CliCommand, CommandResult
+from cli.commands.members.governance import check_quorum_after_change
 from cli.options import allow_fewer
 from cli.prompts import print_status
 from cli.summary import format_count
@@ -112,11 +113,11 @@ def remove_member(name: str, allow_fewer: bool, folder: Path) -> CommandResult:
     if cluster.genesis().body.engine == "pbft" and len(cluster.nodes) <= _PBFT_VALIDATORS_MIN and not allow_fewer:
         hint = f"give --allow-fewer-than-four, or first: caretrace testnet add NAME{cluster.dir_option}"
         raise usage_error(f"without {name}, the network would tolerate no faulty hospital", hint)
-    _ready_node(cluster)
+    check_quorum_after_change(_status(_ready_node(cluster)), "remove", node.name, None)
     remaining = _without(cluster, node)
     print_status(f"voting to remove {name}")
     change = ("remove", node.name, "--allow-fewer-than-four")
-    vote_for(cluster, change, lambda each: _is_about(each, "remove", node.name))
+    vote_for(cluster, change, lambda each: _is_about(each, "remove", node.name), force=True)
     for other in remaining.nodes:
         if other.pid is not None:
             catch_up(cluster, other)  # Until the others have that block, their quorum may need this node.

@@ -15,6 +15,8 @@ def vote_for(
     change: tuple[str, ...],
     is_this_change: Callable[[Proposal], bool],
     runner: DemoRunner | None = None,
+    *,
+    force: bool = False,
 ) -> None:
     """Have a change accepted, unless it was before. ``change`` has the arguments of ``members propose``.
 
@@ -26,7 +28,7 @@ def vote_for(
     for voter in voters:
         catch_up(cluster, voter)
         node = NodeClient(voter.name, voter.socket, _TIMEOUT_S)
-        options = ("--key", str(voter.organisation_key_file), "--node", voter.name)
+        options = ("--key", str(voter.organisation_key_file), "--node", voter.name, *["--force"] * force)
         proposal = _find_proposal(node, is_this_change)
         if proposal is None:
             runner.run("members", "propose", *change, *options)

@@ -44,7 +44,7 @@ _POLL_INTERVAL_S = 0.05
 def stop_node(home: Path | None, timeout_s: float, check: bool, with_gateway: bool, force: bool) -> CommandResult:
     """Stop a home's node, and wait until it has ended.
 
-    If the ledger would halt without this node, the command refuses in a terminal. In a script, it warns and stops.
+    If the ledger would halt without this node, the command refuses, unless you add --force.
     """
     place = resolve_home(home)
     if (check or with_gateway) and not place.config_file.exists():

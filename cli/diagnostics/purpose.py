@@ -14,6 +14,7 @@ from caretrace.client.errors import CareTraceError
 from caretrace.client.lookup import call_operation, current_members, fetch_current_status
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339_from_ms
+from caretrace.hosts import is_loopback
 from caretrace.operations.operation import NoQuestion
 from caretrace.operations.source import SOURCE
 from cli.account_changes import describe_coming_loss
@@ -42,6 +43,7 @@ def diagnose_purpose(session: Session) -> Iterator[DiagnosticFinding]:
             yield from check_sharing(config, fetch_sharing_proposal(session))
         if config.source.mllp != "off" or config.source.fhir:
             source = call_operation(session, SOURCE, NoQuestion())[0]
+            yield from check_feed_encryption(config)
             yield from check_feed(source)
             yield from check_ehr_types(config, source)
     except CareTraceError as error:
@@ -119,6 +121,18 @@ def _find_feed_obstacles(config: Config) -> Iterator[tuple[str, str]]:
         yield f"national_identifier_system is not set, {by_desk}", "if your country has one: " + setup
     elif source.mllp != "off" and not (source.mllp_national_authority or source.fhir):
         yield f"source.mllp_national_authority is not set, {by_desk}, unless PID-3 names the system", setup
+
+
+def check_feed_encryption(config: Config) -> Iterator[DiagnosticFinding]:
+    """Report a plain feed that the network can reach. It is a fault, unless the operator has accepted it."""
+    feed = config.source
+    if feed.mllp_place and not (feed.is_mllp_encrypted or is_loopback(feed.mllp_place[0])):
+        found = f"the feed at {feed.mllp} has no login and no encryption, and a sender can write to any chart"
+        advice = "caretrace setup hl7 --unattended --mllp-certificate auto"
+        if feed.mllp_plain:
+            yield DiagnosticFinding("feed", "doubtful", found, advice)
+        else:
+            yield DiagnosticFinding("feed", "bad", found, f"{advice}, or accept it with --mllp-plain")
 
 
 def check_feed(source: SourceStatus) -> Iterator[DiagnosticFinding]:

@@ -210,6 +210,7 @@ class EhrSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     mllp_certificate: str = ""
     mllp_key: str = ""
     mllp_clients: str = ""
+    mllp_plain: bool = False
     mllp_authority: Annotated[str, msgspec.Meta(max_length=255)] = ""
     mllp_national_authority: Annotated[str, msgspec.Meta(max_length=255)] = ""
     placeholder_names: Annotated[tuple[str, ...], msgspec.Meta(max_length=64)] = ()

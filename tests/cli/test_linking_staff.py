@@ -70,10 +70,32 @@ def staff(tmp_path):
         yield made
 
 
-def test_after_a_lost_key_a_script_is_warned_and_its_hint_makes_the_block_follow(staff):
+@pytest.mark.parametrize("quiet", [(), ("--yes",)])
+def test_a_script_cannot_enrol_a_known_name_until_it_says_who_that_is(staff, quiet):
     staff.run("practitioner", "revoke", "eric")
+    enrol = ("practitioner", "enrol", "eric-2", "--role", "physician", "--name", "EX, Eric")
 
-    warned = staff.enrol("eric-2", "--name", "EX, Eric")
+    assert "--same-as eric" in staff.enrol("eric-2", "--name", "EX, Eric", *quiet, exit_code=4)
+    assert len(staff.network.ask("practitioner", "list", "--node", "south")["practitioners"]) == 1
+
+    staff.run(*enrol, "--same-as", "eric")
+    assert (staff.reads("eric-2"), staff.pairs()) == (False, 0)
+
+
+def test_a_namesake_is_enrolled_and_a_staff_list_can_repeat_its_own_people(staff):
+    staff.enrol("other", "--name", "Eric Ex", "--other-person")
+
+    for who in ("eric", "other"):
+        staff.run("practitioner", "enrol", who, "--role", "physician", "--name", "Eric Ex")
+
+    assert (staff.reads("eric"), staff.reads("other"), staff.pairs()) == (False, True, 0)
+
+
+def test_a_known_name_that_is_given_later_gets_a_hint_that_makes_the_block_follow(staff):
+    staff.run("practitioner", "revoke", "eric")
+    staff.enrol("eric-2")
+
+    warned = staff.run("staff", "name", "eric-2", "EX, Eric")
     assert (staff.reads("eric-2"), staff.pairs()) == (True, 1)
 
     hint = warned.partition("link them: caretrace ")[2].split()[:4]

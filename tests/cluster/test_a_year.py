@@ -149,7 +149,7 @@ def harbour_joins(year: Year) -> None:
 
 def the_members_vote_for_version_1_and_west_has_an_old_program(year: Year) -> None:
     network = year.network
-    network.ask("stop", "--home", str(network.place("west").home))
+    network.ask("stop", "--force", "--home", str(network.place("west").home))
     with patched_node(network, "west", KNOWS_VERSION_0_ALONE):
         until(lambda: network.is_ready("west"))
         proposed = accept_upgrade(network, 1, "north", "south", "east", "harbour", notices=("80s", "5m"))
@@ -175,7 +175,7 @@ def somebody_steals_pias_phone(year: Year) -> None:
 
 def east_moves_to_another_address(year: Year) -> None:
     network = year.network
-    network.ask("stop", "--home", str(network.place("east").home))
+    network.ask("stop", "--force", "--home", str(network.place("east").home))
     warned(network, "north", "CareTraceNoSpareValidator")
     address = move(network, "east")
     until(lambda: where(network, "east", "south") == address)
@@ -228,10 +228,10 @@ def west_leaves_and_harbour_takes_its_records(year: Year) -> None:
     permit(network, "harbour", "share")
     record = network.add_record(node="west")
     network.ask("record", "hold", record, "--node", "harbour")
-    assert decide(network, "remove", "west", voters=("south", "east", "harbour")) == "accepted"
+    assert decide(network, "remove", "west", "--force", voters=("south", "east", "harbour")) == "accepted"
     year.members.remove("west")
     warned(network, "west", "CareTraceNotReady", "its name cannot be used again")
-    network.ask("stop", "--home", str(network.place("west").home))
+    network.ask("stop", "--force", "--home", str(network.place("west").home))
     year.clinic.records[record] = (network.folder / "result.json").read_text()
 
 

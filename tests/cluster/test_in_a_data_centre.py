@@ -235,7 +235,7 @@ def test_behind_nginx_on_another_machine_only_it_gets_answers_and_the_log_has_th
 
 def test_a_home_with_the_group_permissions_of_a_pod_runs_once_that_group_is_named(network: RunningNetwork) -> None:
     home = network.place("north").home
-    network.ask("stop", "--home", str(home))
+    network.ask("stop", "--force", "--home", str(home))
     subprocess.run(["chmod", "-R", "g+rwX", home], check=True)
     variable = "CARETRACE_PRIVATE_GROUP"
     group = str(home.stat().st_gid)

@@ -77,7 +77,9 @@ def test_the_help_desk_revokes_by_name_and_the_nodes_log_says_who_did(network: R
     desk = ("--node", "south", "--wallet", str(tmp_path))
     for name in ("ana-1", "ana-2"):
         network.ask("key", "new", name, "--kind", "practitioner", "--no-passphrase")
-        network.ask("practitioner", "enrol", name, "--role", "nurse", "--name", "Ana Costa", "--node", "south")
+        network.ask(
+            "practitioner", "enrol", name, "--role", "nurse", "--name", "Ana Costa", "--other-person", "--node", "south"
+        )
     assert "several" in network.ask("practitioner", "revoke", "Ana Costa", *desk, exit_code=2)["error"]["message"]
 
     short_did, _ = re.findall(r"(did:\S+) .*Ana Costa", network.run("practitioner", "list", *desk).stdout)

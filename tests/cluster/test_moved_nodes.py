@@ -12,7 +12,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 def test_two_members_that_moved_while_the_other_was_away_find_each_other(own_network: RunningNetwork) -> None:
     network = own_network
-    network.ask("stop", "--home", str(network.place("west").home))
+    network.ask("stop", "--force", "--home", str(network.place("west").home))
 
     north = move(network, "north")
     until(lambda: where(network, "north", "south") == north)

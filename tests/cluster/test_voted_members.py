@@ -26,7 +26,7 @@ def test_a_node_with_new_keys_votes_again_and_serves_what_the_old_ones_sealed(
 
     answer = network.ask("members", "rekey", "--node", "north", "--key", cold_key(network, "north"))
     again = network.refusal("members", "rekey", "--node", "north", "--key", cold_key(network, "north"), exit_code=3)
-    network.ask("stop", "--home", str(network.place("north").home))
+    network.ask("stop", "--force", "--home", str(network.place("north").home))
     network.start("north")
 
     assert (answer["restart"], answer["epoch"]) == (True, 1)

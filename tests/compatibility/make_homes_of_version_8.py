@@ -28,7 +28,8 @@ def fill_homes(network: RunningNetwork, note: Path) -> dict[str, object]:
         "consent exclude --to eric --as pia",
         "practitioner revoke eric",
         f"{enrol} eric-2 --same-as eric",
-        f"{enrol} namesake",
+        f"practitioner enrol --role physician {until} namesake",
+        "staff name namesake Eric",
         "practitioner unlink namesake --from eric --from eric-2",
     ):
         ask(network, command)

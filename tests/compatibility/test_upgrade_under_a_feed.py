@@ -67,7 +67,7 @@ def upgrade_under_the_feeds(new: RunningNetwork, name: str, hospitals: list[Hosp
     """Each feed sends a result just before the node stops, and another while it is down."""
     for hospital in hospitals:
         hospital.add_result()
-    new.ask("stop", "--home", str(new.place(name).home))
+    new.ask("stop", "--force", "--home", str(new.place(name).home))
     with ThreadPoolExecutor() as pool:
         deliveries = [pool.submit(hospital.add_result) for hospital in hospitals]
         new.start(name)

@@ -286,8 +286,10 @@ def test_a_renewed_certificate_is_served_without_a_restart(network: RunningNetwo
 
 
 def test_while_one_hospital_is_down_the_others_are_told_not_to_stop(network: RunningNetwork) -> None:
+    await_all_votes(network)
     network.ask("stop", "--all", *at(network, "north"))
     until(lambda: network.status("east")["quorum"]["have"] == 3)
+    assert network.refusal("stop", *at(network, "east"), exit_code=4)["code"] == "network.would_stop"
 
     (risk,) = network.ask("stop", "--check", *at(network, "east"), exit_code=8)["risks"]
 
@@ -318,9 +320,12 @@ def test_an_address_of_another_member_is_refused_and_a_dead_one_is_found(network
 @pytest.mark.usefixtures("reads")
 def test_voters_learn_what_a_removal_costs(network: RunningNetwork) -> None:
     proposing = ("members", "propose", "remove", "north", "--allow-fewer-than-four", "--key", key_of(network, "east"))
-    proposal = network.ask(*proposing, "--node", "south")["proposal"]
+    assert network.refusal(*proposing, "--node", "south", exit_code=4)["code"] == "member.holds_records"
+    proposal = network.ask(*proposing, "--node", "south", "--force")["proposal"]
+    voting = ("vote", proposal, "--key", key_of(network, "south"))
+    assert network.refusal("members", *voting, "--node", "south", exit_code=4)["code"] == "member.holds_records"
 
-    for words in (("proposals",), ("vote", proposal, "--key", key_of(network, "south"))):
+    for words in (("proposals",), (*voting, "--force")):
         told = network.run("members", *words, "--node", "south").stderr
         assert "1 record that only north holds would become unreadable" in told
         assert "3 validators, and 1 may fail, but none may be dishonest" in told

@@ -209,7 +209,7 @@ def test_the_members_suspend_an_equivocator_on_its_evidence_and_take_it_back_wit
     until(own.is_level)
     assert own.status(HOSTILE)["membership"] == "observer: it lost its vote with epoch 1"
     own.ask("members", "rekey", *voice_of(own, HOSTILE))
-    own.ask("stop", "--home", str(own.place(HOSTILE).home))
+    own.ask("stop", "--force", "--home", str(own.place(HOSTILE).home))
     own.start(HOSTILE)
     assert decide(own, "role", HOSTILE, "validator") == "accepted"
     until(lambda: own.status(HOSTILE)["membership"] == "validator" and own.is_ready(HOSTILE))

@@ -202,7 +202,8 @@ class RunningNetwork:
         """Stop nodes as their operators do, unless they have ended, and start them with this network's program."""
         for name in names:
             if self.place(name).pid is not None:
-                self.ask("stop", "--home", str(self.place(name).home))
+                self.signal(name, signal.SIGTERM)
+                until(lambda name=name: self.place(name).pid is None)
             self.start(name)
 
     def seed(self, name: str, key: str = "signing") -> bytes:

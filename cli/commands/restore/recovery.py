@@ -44,7 +44,6 @@ from cli.commands.restore.diagnosis import (
 from cli.commands.restore.ownership import chown_home, find_service_owner
 from cli.passphrases import CliPassphraseSource
 from cli.preflight import (
-    Severity,
     find_rekey_risks,
     find_running_node_with_same_key,
     rekey_while_running_risk,
@@ -316,7 +315,7 @@ def _running(
                 why = "; ".join(status.why_not or ())
             if status and must_be_alone:
                 risks = find_rekey_risks(status, config.name, is_home_running=True)
-                warn_or_refuse_on_risks((each for each in risks if each.severity is Severity.WRONG_RESULT), force=False)
+                warn_or_refuse_on_risks((each for each in risks if each.code == "node.runs_elsewhere"), force=False)
                 if any(each.connected for each in status.peers):
                     alone_from = min(alone_from, time.monotonic() + _DUPLICATE_S)
             if status and _is_caught_up(status) and time.monotonic() > alone_from:

@@ -22,7 +22,6 @@ changes nothing.
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import replace
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -87,7 +86,7 @@ _SHARING = (
     ("--follow-up-days", "N", "For how many days after a visit all your clinicians may still read.  [as stored, or 0]"),
 )
 _OF_PATIENTS = {name for name, _, _ in (_MRN_SYSTEM, *_SHARING)}
-# By part: (option, placeholder of its value, help). A step asks for an answer by the option's name.
+# By part: (option, placeholder of its value, help). A step asks by the option's name. A flag answers yes.
 _OPTIONS = {
     "address": (
         ("--url", "URL", "The address at which staff reach the gateway."),
@@ -122,10 +121,11 @@ _OPTIONS = {
     "hl7": (
         ("--mllp", "HOST:PORT", "Where the node receives HL7 v2, or none."),
         ("--mllp-senders", "ADDRESSES", "The IP addresses that may send, with commas; none for this machine."),
-        ("--mllp-certificate", "FILE", "Encrypt the feed with this certificate, as PEM or PFX; or none."),
+        ("--mllp-certificate", "FILE", "Its certificate, as PEM or PFX; auto makes a missing one, and new another."),
         ("--mllp-key", "FILE", "Its private key, if that is in another file."),
         ("--mllp-key-password-file", "FILE", "File with the password of that key."),
-        ("--mllp-clients", "FILE", "The senders' certificates, or that of their CA."),
+        ("--mllp-clients", "FILE", "The senders' certificates, or that of their CA.  [made with auto or new]"),
+        ("--mllp-plain", "", "Accept a feed from the network without login and encryption."),
         ("--mllp-authority", "NAME", "The assigning authority of your MRNs in PID-3, or none."),
         ("--national-authority", "NAME", "That of the national patient identifier, or none."),
         ("--mllp-store", "TYPES", "The message types that become records, with commas, or none."),
@@ -151,9 +151,15 @@ _OPTIONS = {
 }
 
 
+def _option(name: str, placeholder: str, text: str) -> Callable[[Function], Function]:
+    if placeholder:
+        return click.option(name, metavar=placeholder, help=text)
+    return click.option(name, flag_value="yes", default=None, help=text)
+
+
 def _answers(function: Function) -> Function:
     options = dict.fromkeys(each for part in _OPTIONS.values() for each in part)
-    return with_options(function, *(click.option(name, metavar=kind, help=text) for name, kind, text in options))
+    return with_options(function, *(_option(*each) for each in options))
 
 
 @click.command(
@@ -237,7 +243,7 @@ def _until_it_works(part: Callable[[SetupWizard], str], run: SetupWizard) -> str
 
 
 def _find_restart_risks(run: SetupWizard, *, force: bool) -> list[Risk]:
-    """Let an unattended run wait for other members that restart, and then refuse it as a person would be refused."""
+    """Let an unattended run wait for other members that restart."""
     if force or not run.is_unattended:
         return list(find_stop_risks(run.home))
     risks: list[Risk] = []
@@ -246,7 +252,7 @@ def _find_restart_risks(run: SetupWizard, *, force: bool) -> list[Risk]:
         if all(each.severity is Severity.NOTICE for each in risks):
             return risks
         time.sleep(_QUORUM_CHECK_EVERY_S)
-    return [replace(each, severity=Severity.WRONG_RESULT) for each in risks]
+    return risks
 
 
 def _apply(run: SetupWizard, restarts: list[str], *, force: bool) -> CommandResult:

@@ -24,6 +24,7 @@ import os
 import re
 import shlex
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -33,6 +34,7 @@ from urllib.parse import urlsplit
 import click
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.hosts import is_loopback
 from caretrace.keys.certificate_check import check_certificate
 from caretrace.keys.certificates import CertificateError, read_certificates, read_with_key
 from caretrace.keys.private_file import write_private
@@ -47,7 +49,14 @@ from cli.prompts import ask_yes_or_no, confirm, print_status, should_confirm
 from cli.settings_file import write_if_changed
 from node.hospital.sso.account_schemes import AccountScheme
 from node.settings.addresses import is_port_open
-from node.settings.config import CONVERTED_MESSAGES, OVER_TLS, GatewaySettings, parse_host_port, without_default_port
+from node.settings.config import (
+    CONVERTED_MESSAGES,
+    OVER_TLS,
+    GatewaySettings,
+    parse_host_port,
+    parse_multiaddr,
+    without_default_port,
+)
 from node.settings.gateway_config import BEHIND_PROXY
 from node.settings.home import Home
 
@@ -404,20 +413,24 @@ def configure_hl7(setup: SetupWizard) -> str:
 
 
 def _ask_about_encryption(setup: SetupWizard, address: str) -> Changes:
-    """Return the feed's address and certificates. An encrypted feed stays so, unless its certificate is ``none``."""
+    """Return the feed's address and certificates. An encrypted feed stays so, unless the operator says otherwise."""
     old = setup.config.source
     certificate, key, clients = (
         each and str(setup.home.resolve(each)) for each in (old.mllp_certificate, old.mllp_key, old.mllp_clients)
     )
     place = address.removeprefix(OVER_TLS)
     wants_tls = place != address or setup.is_given("--mllp-clients")
-    question = f"Certificate that encrypts the feed, as PEM or PFX ({NONE} for plain MLLP)"
-    file = setup.ask(question, "--mllp-certificate", certificate or (None if wants_tls else NONE))
+    question = f"Certificate that encrypts the feed, as PEM or PFX (auto to make one, {NONE} for plain MLLP)"
+    usual = "" if setup.is_given("--mllp-plain") else certificate
+    file = setup.ask(question, "--mllp-certificate", usual or (None if wants_tls else NONE))
     if not file:
-        print_status("! The feed has no login and no encryption. To change that, give --mllp-certificate.")
-        return _in("source", mllp=place, mllp_certificate="", mllp_key="", mllp_clients="")
-    pem, _ = _certificate(setup, file, None, "--mllp-key", key)
-    stored_clients = "" if setup.is_given("--mllp-clients") else clients
+        return _accept_plain_feed(setup, place)
+    file = (certificate or "new") if file == "auto" else file
+    if file == "new":
+        pem, clients = _make_feed_certificates(setup, place)
+    else:
+        pem, _ = _certificate(setup, file, None, "--mllp-key", key)
+    stored_clients = "" if setup.is_given("--mllp-clients") or file == "new" else clients
     clients = setup.ask("File with the senders' certificates, or that of their CA", "--mllp-clients", clients or None)
     if not clients:
         raise usage_error("an encrypted feed requires the senders' certificates")
@@ -433,7 +446,44 @@ def _ask_about_encryption(setup: SetupWizard, address: str) -> Changes:
         mllp_clients=clients,
         mllp_certificate=setup.keep_node_secret("mllp-tls.pem", pem),
         mllp_key="",
+        mllp_plain=False,
     )
+
+
+def _accept_plain_feed(setup: SetupWizard, place: str) -> Changes:
+    """Return the settings of a plain feed. A new one that the network can reach needs the operator's word."""
+    old = setup.config.source
+    changes = _in("source", mllp=place, mllp_certificate="", mllp_key="", mllp_clients="")
+    if setup.option("--mllp-plain") or old.mllp_plain:
+        return changes | _in("source", mllp_plain=True)
+    address = parse_host_port(place)
+    if address and not is_loopback(address[0]) and place != old.mllp:
+        raise usage_error(
+            f"a plain feed at {place} has no login and no encryption, and a sender can write to any chart",
+            "give --mllp-certificate auto, which makes the certificates. To continue anyway, add --mllp-plain",
+        )
+    print_status("! The feed has no login and no encryption. To change that, give --mllp-certificate auto.")
+    return changes
+
+
+def _make_feed_certificates(setup: SetupWizard, place: str) -> tuple[bytes, str]:
+    """Write the engine's files into this folder. Return the node's certificate with its key, and the senders' file."""
+    # Imported late: it loads the library that makes certificates.
+    from caretrace.keys.self_signed import make_self_signed
+
+    name = setup.config.name
+    places = (parse_host_port(place), *map(parse_multiaddr, setup.config.addresses))
+    hosts = [each[0] for each in places if each and each[0] not in (_ALL_ADDRESSES, "::")]
+    now = datetime.now(UTC)
+    certificate, key = make_self_signed(f"{name} feed", now, hosts)
+    feed_file, engine_file = Path(f"{name}-feed.pem"), Path(f"{name}-engine.pem")
+    write_private(feed_file, certificate, replace=True)
+    print_status(f"Let the integration engine trust {feed_file}.")
+    if setup.is_given("--mllp-clients"):
+        return certificate + key, ""
+    write_private(engine_file, b"".join(make_self_signed(f"{name} engine", now)), replace=True)
+    print_status(f"Move {engine_file} to it: that is its certificate, with its key.")
+    return certificate + key, str(engine_file)
 
 
 def _read_trusted_senders(file: Path) -> bytes:

@@ -2,7 +2,6 @@
 
 import json
 import os
-import sys
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -73,25 +72,19 @@ def test_no_second_home_replaces_the_keys_of_a_connected_node(
 
     risks = find_rekey_risks(status_of_north(conditions=conditions), member, is_home_running=is_home_running)
 
-    assert [each.severity for each in risks] == [Severity.WRONG_RESULT] * is_refused
+    assert [each.severity for each in risks] == [Severity.HARM] * is_refused
 
 
-@pytest.mark.parametrize(
-    ("is_terminal", "force", "refused"),
-    [(True, False, ["DISRUPTION", "WRONG_RESULT"]), (False, False, ["WRONG_RESULT"]), (True, True, [])],
-)
-def test_a_script_is_refused_only_a_wrong_result(
-    is_terminal: bool, force: bool, refused: list[str], capsys: pytest.CaptureFixture[str]
+@pytest.mark.parametrize(("force", "refused"), [(False, ["HARM"]), (True, [])])
+def test_a_script_is_refused_unless_it_forces(
+    force: bool, refused: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     found = []
-    with pytest.MonkeyPatch.context() as patch:
-        for stream in ("stdin", "stdout"):
-            patch.setattr(sys, stream, SimpleNamespace(isatty=lambda: is_terminal))
-        for severity in Severity:
-            try:
-                warn_or_refuse_on_risks([Risk("some.risk", severity, severity.name)], force=force)
-            except RefusedError as error:
-                found.append(error.message)
+    for severity in Severity:
+        try:
+            warn_or_refuse_on_risks([Risk("some.risk", severity, severity.name)], force=force)
+        except RefusedError as error:
+            found.append(error.message)
 
     assert found == refused
     assert capsys.readouterr().err.splitlines() == [

@@ -130,12 +130,13 @@ def test_setup_fails_only_for_a_fault_of_what_it_sets_up(live: Machine, monkeypa
 
 
 def test_an_unattended_setup_does_not_halt_the_ledger(live: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(setup, "find_stop_risks", lambda _: [Risk("network.would_stop", Severity.DISRUPTION, "halts")])
+    monkeypatch.setattr(setup, "find_stop_risks", lambda _: [Risk("network.would_stop", Severity.HARM, "halts")])
     monkeypatch.setattr(setup, "_QUORUM_CHECK_EVERY_S", 0)
 
     assert live.ask("setup --unattended --time-zone UTC", 4)["error"]["code"] == "network.would_stop"
+    assert live.ask(FEED, 4)["error"]["code"] == "network.would_stop"
     assert "node restarts" not in live.typed
-    assert live.ask(FEED)["restarted"], "a script without the option is only warned"
+    assert live.ask(f"{FEED} --force")["restarted"]
 
 
 def test_setup_restarts_the_gateway_for_a_sender_that_a_refused_run_has_saved(live: Machine) -> None:

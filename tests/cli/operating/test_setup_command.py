@@ -2,8 +2,10 @@
 
 import re
 import shlex
+import ssl
 import tomllib
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +19,7 @@ from cli.command import CommandResult
 from cli.commands.setup import setup as setup_command
 from cli.commands.setup import steps as setup_parts
 from cli.commands.setup.wizard import SetupWizard
+from cli.diagnostics.purpose import check_feed_encryption
 from cli.gateway_command import GENERATED_MARK
 from cli.service import home_and_service
 from cli.settings_file import with_settings
@@ -25,7 +28,7 @@ from node.hospital.backup.encryption import create_backup_key
 from node.hospital.backup.sets import BackupFolder, write_backup_status
 from node.hospital.sso.openid_client import OpenIdClient
 from node.hospital.sso.tokens import TokenError
-from node.settings.home import Home
+from node.settings.home import Home, load_config, load_mllp_certificate
 from testnet.openid_provider import PAGES_CLIENT, OpenIdProvider
 from tests.support.mock_ehr import SYSTEM, entry, mock_ehr, patient
 from tests.support.mock_systemd import install_systemd
@@ -182,6 +185,57 @@ def test_an_encrypted_feed_stays_encrypted_until_its_certificate_is_removed(fold
     ):
         done = setup(folder, f"{feed} {options}")
         assert (done.returncode, saved(folder)["source"]["mllp"]) == (0, address), done.stderr
+
+
+ON_THE_NETWORK = f"hl7 --unattended --mllp 10.0.0.5:2575 --mllp-senders 10.0.0.7 --number-system {SYSTEM}"
+"""Only saved: no node runs in these tests."""
+
+
+def feed_findings(folder: Path) -> list[str]:
+    return [each.state for each in check_feed_encryption(load_config(Home(folder / "north"), {}))]
+
+
+def test_a_plain_feed_on_the_network_is_refused_until_the_operator_accepts_it(folder: Path) -> None:
+    refused = setup(folder, ON_THE_NETWORK)
+    assert (refused.returncode, "source" in saved(folder)) == (2, False)
+    assert "--mllp-plain" in refused.stderr
+
+    assert setup(folder, f"{ON_THE_NETWORK} --mllp-plain").returncode == 0
+    assert (saved(folder)["source"]["mllp"], feed_findings(folder)) == ("10.0.0.5:2575", ["doubtful"])
+
+
+def test_an_existing_plain_feed_can_still_be_set_up_and_is_a_fault(folder: Path) -> None:
+    setup(folder, f"{ON_THE_NETWORK} --mllp-plain")
+    file = folder / "north/config.toml"
+    file.write_text(file.read_text().replace("mllp_plain = true", ""))
+
+    assert setup(folder, f"{ON_THE_NETWORK} --time-zone UTC").returncode == 0
+    assert feed_findings(folder) == ["bad"]
+
+
+def test_setup_makes_certificates_with_which_engine_and_node_trust_each_other(folder: Path) -> None:
+    done = setup(folder, f"{ON_THE_NETWORK} --mllp-certificate auto")
+    assert (done.returncode, feed_findings(folder)) == (0, []), done.stderr
+    home = Home(folder / "north")
+    engine = ssl.create_default_context(cafile=folder / "north-feed.pem")
+    engine.verify_flags |= ssl.VERIFY_X509_STRICT
+    engine.load_cert_chain(folder / "north-engine.pem")
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = engine.wrap_bio(down, up, server_hostname="10.0.0.5")
+    node = load_mllp_certificate(home, load_config(home, {})).context().wrap_bio(up, down, server_side=True)
+    for side in (client, node) * 3:
+        with suppress(ssl.SSLWantReadError):
+            side.do_handshake()
+    assert node.getpeercert()["subject"] == ((("commonName", "north engine"),),)
+    assert "PRIVATE KEY" not in (folder / "north.gateway/mllp-clients.pem").read_text()
+
+    (folder / "north-engine.pem").unlink()
+    before = {file: file.read_bytes() for file in folder.rglob("*.pem")}
+    assert setup(folder, f"{ON_THE_NETWORK} --mllp-certificate auto").returncode == 0
+    assert {file: file.read_bytes() for file in folder.rglob("*.pem")} == before
+
+    assert setup(folder, "hl7 --unattended --mllp-certificate new").returncode == 0
+    assert (folder / "north.gateway/mllp-clients.pem").read_text() in (folder / "north-engine.pem").read_text()
 
 
 def test_only_a_newly_given_sender_loses_its_chain_and_one_for_servers_is_refused(folder: Path) -> None:

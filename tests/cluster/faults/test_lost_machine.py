@@ -81,7 +81,7 @@ def test_no_acknowledged_write_is_lost_with_a_machine(tmp_path, seed, record_pro
         north.write_each_kind()
 
         # A store that bypasses the journal fails here. A killed home would differ by the writes that were under way.
-        network.ask("stop", *north.at_home)
+        network.ask("stop", "--force", *north.at_home)
         network.ask("restore", str(north.backups), "--key", north.key, "--home", str(tmp_path / "copy"))
         assert differences(north.home, Home(tmp_path / "copy")) == {}
         (north.home.logins_folder / "bypass").write_text("not journaled")
@@ -160,7 +160,7 @@ def test_care_goes_on_without_the_share_and_a_restore_from_it_names_the_gap(tmp_
 @pytest.mark.long
 def test_a_restore_from_an_older_copy_of_the_backups_names_the_gap(tmp_path):
     with hospital(tmp_path) as north:
-        north.network.ask("stop", *north.at_home)
+        north.network.ask("stop", "--force", *north.at_home)
         shutil.copytree(north.backups, tmp_path / "offline")
         north.network.start("north")
         pause(11)

@@ -3,9 +3,10 @@
 import json
 import re
 import shlex
+import socket
 import ssl
 import sys
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from datetime import datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -17,7 +18,6 @@ import pytest
 from node.hospital.backup.sets import read_backup_status
 from node.settings.home import Home
 from testnet.openid_provider import OpenIdProvider
-from testnet.pilot.feeds import MllpSender
 from tests.support.interactive_commands import Dialogue
 from tests.support.libp2p_members import free_port
 from tests.support.mock_systemd import install_systemd, stop_services
@@ -81,8 +81,13 @@ class Machine:
     def send_message(self):
         (message,) = re.findall(rf"```text {self.name}\n(.*?)```", PAGE, re.DOTALL)
         now = f"{datetime.now(ZoneInfo('Europe/London')):%Y%m%d%H%M%S}"
-        with closing(MllpSender(self.mllp)) as engine:
-            engine.send(message.replace("20270104120000", now).replace("\n", "\r"))
+        message = message.replace("20270104120000", now).replace("\n", "\r")
+        tls = ssl.create_default_context(cafile=self.root / f"{self.name}-feed.pem")
+        tls.load_cert_chain(self.root / f"{self.name}-engine.pem")
+        host, port = self.mllp.split(":")
+        with tls.wrap_socket(socket.create_connection((host, port), PATIENCE_S), server_hostname=host) as engine:
+            engine.sendall(b"\x0b" + message.encode() + b"\x1c\r")
+            assert b"MSA|AA" in engine.recv(65536)
 
     def processes_and_settings(self):
         return {file: file.read_bytes() for each in ("*.pid", "*.toml") for file in self.root.rglob(each)}

@@ -56,7 +56,7 @@ class Machines:
 
     def lose(self, name: str) -> None:
         """Take a hospital's disk away."""
-        self.type_in(f"caretrace stop --home {self.folder / name}")
+        self.type_in(f"caretrace stop --force --home {self.folder / name}")
         shutil.rmtree(self.folder / name)
 
     def end(self) -> None:

@@ -14,9 +14,8 @@ def test_one_press_links_a_pair_or_settles_a_namesake_and_another_undoes_the_lin
     with running_network(tmp_path / "net", "--no-people", "--protocol", "8", is_one_story=True) as network:
         dids = {}
         for who, name in NAMES.items():
-            enrolled = network.ask(
-                "practitioner", "enrol", who, "--role", "physician", "--name", name, "--node", "south"
-            )
+            enrolled = network.ask("practitioner", "enrol", who, "--role", "physician", "--node", "south")
+            network.ask("staff", "name", who, name, "--node", "south")
             dids[who] = enrolled["practitioner"]
         network.ask("practitioner", "revoke", "eric", "--node", "south")
 
