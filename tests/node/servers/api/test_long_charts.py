@@ -3,6 +3,7 @@
 import time
 from collections import Counter
 from contextlib import contextmanager
+from datetime import date, timedelta
 from itertools import count
 from unittest.mock import patch
 
@@ -51,8 +52,9 @@ async def town(tmp_path):
 
 
 def panel(day, potassium=4.1, status="F", hour=12):
-    sent = f"202603{day:02}{hour}0000"
-    message = oru(("K", potassium, status), ("Na", 140, "F"), drawn=f"202602{day:02}0900", sent=sent, hour=hour)
+    drawn = date(2026, 1, 31) + timedelta(day)
+    sent = f"{drawn + timedelta(28):%Y%m%d}{hour}0000"
+    message = oru(("K", potassium, status), ("Na", 140, "F"), drawn=f"{drawn:%Y%m%d}0900", sent=sent, hour=hour)
     return message.replace(b"L77", b"L%d" % day)
 
 
@@ -92,16 +94,17 @@ async def test_a_new_result_with_the_next_first_screen_and_search_takes_no_more_
         return work, next(each["count"] for each in counts["kinds"] if each["category"] == "laboratory")
 
     measured = []
-    for more in (4, 18):
+    for more in (4, 98):
         await add_panels(town, more)
         await add_and_look()
         measured.append(await add_and_look())
 
     (short, few), (long, many) = measured
-    assert (few, many) == (6 * 3, 26 * 3)  # Each panel is a report with two results.
-    # A panel's records have one date, and so are sorted by their random ids: a page may pass over one more of them.
+    assert (few, many) == (6 * 3, 106 * 3)  # Each panel is a report with two results.
+    # A panel's records have one date, and so are sorted by their random ids: a page may pass over more of them,
+    # which costs up to 30 steps.
     # Work that follows the chart's length would take at least one step for each panel.
-    added_panels = 26 - 6
+    added_panels = 106 - 6
     assert {name: steps for name, steps in (long - short).items() if steps >= added_panels} == {}
 
 
