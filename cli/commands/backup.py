@@ -61,6 +61,7 @@ from node.hospital.backup.ledger.status import read_archive_status
 from node.hospital.backup.ledger.verification import verify_archive
 from node.hospital.backup.lost_sets import find_lost_sets
 from node.hospital.backup.sets import (
+    TIME_FORMAT,
     BackupError,
     BackupFolder,
     archive_name_to_home_path,
@@ -173,7 +174,6 @@ def back_up_node(
     if config.backup_ledger != "off":
         # This creates the archive's key, so that the new set has it. It leaves its errors to ``ledger.archive``.
         ledger.prepare_set()
-    now = datetime.now(UTC)
     try:
         if (require_folder or scheduled) and not folder.is_dir():
             raise CareTraceError("backup.not_found", f"{folder} is missing", hint="mount its disk, or create it")
@@ -181,6 +181,7 @@ def back_up_node(
             # Accepted is a folder that has backups, the home's first one, or a new disk that ``setup backup`` marked.
             require_accepted_folder(place, BackupFolder(folder))
         warning = _warning_of_emptied_folder(place, folder)
+        now = _unused_second(BackupFolder(folder))
         made = _create(place, config, folder, recipients, now, oldest_s, make_room=make_room, thin=thin)
         # Remove the mark of a new disk, so that a later loss of all sets is noticed.
         end_acceptance(BackupFolder(folder))
@@ -204,6 +205,13 @@ def back_up_node(
         done = done.with_fields(ledger={"ok": False, "code": error.code, "message": error.message})
         return replace(done, note=f"{note}\nTHE LEDGER IS NOT ARCHIVED: {error.message}".strip())
     return done.with_fields(**archived.fields).followed_by(f"\n\n{archived.text}")
+
+
+def _unused_second(backups: BackupFolder) -> datetime:
+    """A backup is named by its second, so wait for the next one if the last backup has this."""
+    if datetime.now(UTC).strftime(TIME_FORMAT) in backups.names():
+        time.sleep(1)
+    return datetime.now(UTC)
 
 
 def _warning_of_emptied_folder(home: Home, folder: Path) -> str:

@@ -8,7 +8,7 @@ import socket
 import stat
 from base64 import b64decode
 from contextlib import closing
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from itertools import count
 from pathlib import Path
 from unittest.mock import Mock
@@ -17,6 +17,7 @@ import pyrage
 import pytest
 
 from caretrace.client.errors import CareTraceError
+from cli.commands import backup as backup_command
 from cli.commands.restore import recovery
 from cli.commands.restore.recovery import create_restore_progress
 from cli.passphrases import CliPassphraseSource
@@ -450,3 +451,14 @@ def test_who_gives_no_passphrase_of_the_node_is_told_the_option_that_takes_it(tm
         CliPassphraseSource(option="--node-passphrase-file").of("the node's keys")
 
     assert (refused.value.hint or "").startswith("--node-passphrase-file")
+
+
+def test_a_backup_waits_if_the_last_one_has_this_second(place: Path, monkeypatch) -> None:
+    now = [datetime.now(UTC)]
+    monkeypatch.setattr(backup_command, "datetime", Mock(wraps=datetime, now=lambda _: now[0]))
+    monkeypatch.setattr(backup_command.time, "sleep", lambda seconds: now.insert(0, now[0] + timedelta(0, seconds)))
+    create = ("backup", "create", "b", "--to", cheap_key(place), "--home", "north", "--json")
+
+    made = [answer_of(caretrace(*create, folder=place))["backup"] for _ in range(2)]
+
+    assert made == [each.strftime("%Y%m%dT%H%M%SZ") for each in reversed(now)]

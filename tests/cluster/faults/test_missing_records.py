@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.patience import pause
 from tests.support.running_network import running_network
 from tests.support.store_damage import flip
 
@@ -48,7 +47,6 @@ def test_after_the_repair_health_backups_and_their_restoration_name_no_loss(tmp_
         left = network.ask("vault", "verify", *NORTH, exit_code=6)["damaged"]
         shutil.copy(home / "missing-records.txt", home / "lost-records.txt")
         warned = network.run(*back_up)
-        pause(1)  # A backup is named by its second.
         discarded = network.ask("vault", "verify", "--discard", *NORTH)["discarded"]
 
         assert [each["record"] for each in left] == [given_up]
