@@ -5,6 +5,10 @@ Values that are read when Prometheus asks are in ``node/runtime/gauges.py``.
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, generate_latest
 
+OUTCOMES = ("ok", "refused", "failed")
+"""A refusal is a decision about the caller or her request. A failure is the service's: the alarms count only those."""
+_REQUEST_BUCKETS_S = (0.01, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 10)
+
 
 class Metrics:
     """The counters of a node. Each has its unit in its name."""
@@ -51,6 +55,30 @@ class Metrics:
             registry=self.registry,
             buckets=(0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.5),
         )
+        self._request_seconds = Histogram(
+            "caretrace_request_seconds",
+            "Time until a response begins, by the labels `route` and `outcome`.",
+            ("route", "outcome"),
+            registry=self.registry,
+            buckets=_REQUEST_BUCKETS_S,
+        )
+        self._read_seconds = Histogram(
+            "caretrace_read_seconds",
+            "The same for requests that read records or their keys. One has failed if any of its records has.",
+            ("outcome",),
+            registry=self.registry,
+            buckets=_REQUEST_BUCKETS_S,
+        )
+        self.emergencies = Counter(
+            "caretrace_emergencies",
+            "Emergencies of this hospital's staff: as the ledger has decided them, or failed for a login.",
+            ("outcome",),
+            registry=self.registry,
+        )
+        # Prometheus sees the first failure as an increase only if it has seen a zero before.
+        for outcome in OUTCOMES:
+            self._read_seconds.labels(outcome)
+            self.emergencies.labels(outcome)
 
     def _counter(self, name: str, description: str) -> Counter:
         return Counter(f"caretrace_{name}", description, registry=self.registry)
@@ -63,6 +91,14 @@ class Metrics:
         self.blocks_committed.inc()
         self.transactions_committed.inc(transactions)
         self.transactions_refused.inc(refused)
+
+    def answered(self, route: str, outcome: str, seconds: float, *, is_read: bool, is_emergency: bool) -> None:
+        """Count a request. ``route`` is the declared pattern, because a path may name a person."""
+        self._request_seconds.labels(route, outcome).observe(seconds)
+        if is_read:
+            self._read_seconds.labels(outcome).observe(seconds)
+        if is_emergency and outcome == "failed":
+            self.emergencies.labels(outcome).inc()
 
     def render(self) -> bytes:
         """Return the text for a Prometheus server."""

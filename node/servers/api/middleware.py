@@ -4,7 +4,7 @@
 2. It refuses a body above the route's limit: before reading it, or at the limit if it comes in chunks.
 3. The ``Authenticator`` identifies the caller, and checks that the declaration admits them.
 4. If the response may tell about patients, it holds it until their entries in the access log are on disk.
-5. It writes refusals and staff actions to the security log.
+5. It writes refusals and staff actions to the security log, and counts the request in the metrics.
 
 The steps and the routes share these keys of the ASGI ``scope``, besides those that ``Authenticator.admit`` names:
 
@@ -13,13 +13,16 @@ The steps and the routes share these keys of the ASGI ``scope``, besides those t
 * ``problem``: the code of the error in the response.
 * ``change``: how the request changes who controls a chart, for the security log.
 * ``only_for``: the member for which the response was filtered.
+* ``failed_in_part``: a response with the status 200 lacks a record because of an outage or a loss.
+* ``opens_emergency``: the request is for an emergency.
 """
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import AbstractAsyncContextManager
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+import trio
 from starlette.datastructures import URL, Headers, MutableHeaders
 from starlette.exceptions import HTTPException
 from starlette.middleware.exceptions import ExceptionMiddleware
@@ -28,8 +31,11 @@ from starlette.responses import RedirectResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from node.servers.api.responses import ProblemError, handle_http_error, handle_problem
-from node.servers.api.routes import ONE_RECORD, OPTIONAL, Route, RouteTable
+from node.servers.api.routes import ONE_RECORD, OPTIONAL, DisclosureLevel, Route, RouteTable
 from node.servers.api.security_log import CHANGING_ROUTES, SecurityLog
+
+if TYPE_CHECKING:
+    from node.metrics import Metrics
 
 ONLY_FOR_HEADER = "caretrace-only-for"
 """Names the member for which a route has filtered its response, even if nothing was left out."""
@@ -75,10 +81,17 @@ class Authenticator(ABC):
 class AccessControlMiddleware:
     """ASGI middleware that lets a request through only as its route declares."""
 
-    def __init__(self, app: ASGIApp, authenticator: Authenticator, errors: ErrorHandlers | None = None) -> None:
+    def __init__(
+        self,
+        app: ASGIApp,
+        authenticator: Authenticator,
+        errors: ErrorHandlers | None = None,
+        metrics: "Metrics | None" = None,
+    ) -> None:
         """Guard ``app``. ``errors`` handle what the authenticator raises, besides ``ProblemError``."""
         self._app = app
         self._authenticator = authenticator
+        self._metrics = metrics
         handlers = {ProblemError: handle_problem, HTTPException: handle_http_error, **(errors or {})}
         self._guarded = ExceptionMiddleware(self._pass, handlers)
 
@@ -88,15 +101,37 @@ class AccessControlMiddleware:
         if scope["type"] != "http" or "declared" in scope:
             await self._app(scope, receive, send)
             return
+        started_s = trio.current_time()
+        is_answered = False
 
         async def logging(message: Message) -> None:
+            nonlocal is_answered
             if message["type"] == "http.response.start":
+                is_answered = True
+                self._count(scope, message["status"], started_s)
                 if "only_for" in scope:
                     MutableHeaders(scope=message)[ONLY_FOR_HEADER] = scope["only_for"]
                 self._log(scope, message["status"])
             await send(message)
 
-        await self._guarded(scope, receive, logging)
+        try:
+            await self._guarded(scope, receive, logging)
+        finally:
+            if not is_answered:  # It has crashed, or its caller has given up.
+                self._count(scope, 500, started_s)
+
+    def _count(self, scope: Scope, status: int, started_s: float) -> None:
+        route: Route | None = scope.get("declared")
+        if route is None or self._metrics is None:
+            return
+        has_failed = status >= 500 or status == 429 or scope.get("failed_in_part")
+        self._metrics.answered(
+            route.name,
+            "failed" if has_failed else "refused" if status >= 400 else "ok",
+            trio.current_time() - started_s,
+            is_read=route.reveals is DisclosureLevel.CONTENT,
+            is_emergency="opens_emergency" in scope,
+        )
 
     async def _pass(self, scope: Scope, receive: Receive, send: Send) -> None:
         authenticator = self._authenticator

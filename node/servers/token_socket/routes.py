@@ -337,6 +337,7 @@ class TokenSocketRoutes:
         with at_priority(Priority.READER):
             found = await self._logins.batch_reader.read(await self._reader(request), body, confirms=confirm)
         refused = tuple(map(_refused, found.refused))
+        request.scope["failed_in_part"] = any(each.status >= 500 for each in refused)
         return Readings(read=found.read, refused=refused, patients=found.patients, versions=found.versions)
 
     @route(
@@ -405,6 +406,7 @@ class TokenSocketRoutes:
     )
     async def emergencies(self, request: Request) -> Emergency:
         """Open an emergency. It needs a login of the last five minutes. If one is already open, return that."""
+        request.scope["opens_emergency"] = True
         body = decode_json(await request.body(), EmergencyRequest)
         who = await self._logins.people.identify_with_keys(_person(request), awaits_link=False)
         return await self._logins.emergencies.open(who, body)
@@ -560,7 +562,7 @@ def create_token_socket_app(
         events=authenticator.events,
     )
     gate = AccessControlMiddleware(
-        _Dispatcher(logins, for_people, for_operator), authenticator, {**error_handlers(services), **_REFUSALS}
+        _Dispatcher(logins, for_people, for_operator), authenticator, {**error_handlers(services), **_REFUSALS}, metrics
     )
     return RequestLimitMiddleware(KnownUntilMiddleware(gate, services), requests_max=REQUESTS_MAX), sender.outbox
 

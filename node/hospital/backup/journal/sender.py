@@ -72,6 +72,11 @@ class Sender:
         """Whether writers do not wait."""
         return bool(self.problem) or not self.has_backup
 
+    @property
+    def lag_s(self) -> float:
+        """How long writers have not waited, since the destination has failed them."""
+        return monotonic() - self._fell_at if self.problem else 0
+
     def send_up_to(self, number: int) -> None:
         """Have entries sent that the spool has synced. After a power failure, the others' numbers are used again."""
         with self._changed:

@@ -86,6 +86,13 @@ class Journal:
         return f"{self._why_new}, and no backup was made since"
 
     @property
+    def lag_s(self) -> float:
+        """How long there has been a ``problem``."""
+        if (current := self._open) and current.sender.has_backup:
+            return current.sender.lag_s
+        return (self._wall_ms() - self.unsaved_since_ms) / 1000 if self.problem else 0
+
+    @property
     def chain_without_backup(self) -> str | None:
         """The name of the chain, while it waits for its first backup. That must have all changes from before it."""
         current = self._open
