@@ -35,6 +35,7 @@ SUMMARIES = {
     "status": "Show a node's state, and why it is not ready.",
     "health": "Check that a node is ready, has lost nothing, and saves its data: exit code 0, or 8 with the reasons.",
     "peers": "List the other members' nodes and their connections.",
+    "config": "A node's settings.",
     "doctor": "Check settings, keys, disk, clock, ports and connections to other members, and show what is wrong.",
     "web": "Open the pages for operators and privacy officers in a browser, until interrupted.",
     "gateway": "Run a FHIR R4 server for the hospital's software, and the pages for its staff.",

@@ -63,6 +63,7 @@ SECTIONS = {
         "status": "cli.commands.status:show_node_status",
         "health": "cli.commands.health:check_node_health",
         "peers": "cli.commands.peers:list_peers",
+        "config": "cli.commands.config:config",
         "doctor": "cli.commands.doctor:run_diagnostics",
         "web": "cli.commands.web:serve_operator_pages",
         "gateway": "cli.commands.gateway:run_fhir_gateway",

@@ -1,6 +1,7 @@
 """``caretrace testnet add`` and ``remove``: change the members with the commands and votes of real operators."""
 
 from dataclasses import replace
+from itertools import islice
 from pathlib import Path
 
 import click
@@ -25,8 +26,8 @@ from testnet.cluster import (
     ClusterError,
     ClusterNode,
     catch_up,
-    choose_ports,
     deferring_signals,
+    is_port_free,
     load_cluster,
     start_node,
     stop_gateway,
@@ -80,7 +81,7 @@ def _admit(cluster: Cluster, name: str) -> None:
         raise usage_error(f"this requires protocol version {needed}", "caretrace members propose admit")
     home = Home(cluster.folder / name)
     if not home.card_file.exists():
-        p2p_port, http_port = choose_ports(2, None)
+        p2p_port, http_port = _next_ports(cluster)
         node = ClusterNode(name=name, home=home.path, http=f"{HOST}:{http_port}", p2p=format_multiaddr(HOST, p2p_port))
         with deferring_signals():
             create_test_home(node, protocol)
@@ -91,6 +92,14 @@ def _admit(cluster: Cluster, name: str) -> None:
     runner.run("members", "invite", name, "--node", inviter.name, "--out", str(invite))
     runner.run("join", str(invite), "--home", str(home.path), "--no-start")
     invite.unlink()
+
+
+def _next_ports(cluster: Cluster) -> list[int]:
+    """Return the first two free ports above those that the network uses."""
+    addresses = (text for node in (*cluster.places, *cluster.added) for text in (node.http, node.gateway, node.mllp))
+    last = max(int(text.rpartition(":")[2]) for text in addresses if text)
+    free = (port for port in range(last + 1, 1 << 16) if is_port_free(port))
+    return list(islice(free, 2))
 
 
 def _why_not_validating(node: ClusterNode) -> str:

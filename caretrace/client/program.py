@@ -5,9 +5,10 @@ import os
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
+from importlib.metadata import distributions
 from pathlib import Path
 
-from caretrace.client.errors import CareTraceError, Exit
+from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json
 
 # The arguments come through a pipe: they may have an MRN or a file's name, and every user can see a command line.
@@ -19,12 +20,21 @@ main()
 """
 
 
+def require_whole_program() -> None:
+    """Raise ``UsageError`` if only the library is installed. A package named ``cli`` is then the user's own."""
+    if not any(distributions(name="caretrace")) and any(distributions(name="caretrace-client")):
+        raise usage_error(
+            "caretrace-client has no commands and no node, and this needs them", "install caretrace instead"
+        )
+
+
 def run_command(arguments: Sequence[str], environment: Mapping[str, str], *, crash_code: str) -> tuple[Json, int]:
     """Run ``caretrace`` with ``--json``, and return its result and its exit code.
 
     Raises:
         CareTraceError: the command's error, or ``crash_code`` if it has printed no result.
     """
+    require_whole_program()
     # The caller's own ``cli`` or ``storage`` must not hide ours.
     paths = [str(Path(__file__).parents[2]), *filter(None, [environment.get("PYTHONPATH")])]
     environment = {**environment, "PYTHONPATH": os.pathsep.join(paths), "PYTHONOPTIMIZE": ""}

@@ -85,6 +85,11 @@ class TrailProof(Value, frozen=True, tag="trail", kw_only=True):
 TRAIL_PROOF: Form[TrailProof] = Form(TrailProof, TRAIL_PROOF_BYTES_MAX)
 
 
+def is_trail_proof(data: bytes) -> bool:
+    """Tell whether a file begins like the proof of a trail."""
+    return data[1:7] == b"\xa5trail"
+
+
 def named_in(events: Iterable[Event]) -> tuple[list[bytes], list[bytes]]:
     """Return the identifiers that events name: all, and those that may be of people."""
     subjects: list[bytes] = []

@@ -39,7 +39,7 @@ from caretrace.client.receipts import fetch_receipt
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339_from_ms
 from caretrace.client.wallet import Wallet
-from caretrace.keys.did import parse_did
+from caretrace.keys.did import encode_did, parse_did
 from caretrace.keys.private_file import write_private
 from caretrace.operations.access import PERMIT, OnePermit
 from caretrace.operations.ledger import EPOCHS_FILE
@@ -61,6 +61,14 @@ from caretrace.protocol.receipt import (
     verify_state_receipt,
 )
 from caretrace.protocol.study import SEALED_SINCE
+from caretrace.protocol.trail import (
+    HEADS_SINCE,
+    TRAIL_PROOF,
+    TRAIL_PROOF_BYTES_MAX,
+    is_trail_proof,
+    verify_head,
+    verify_page,
+)
 from cli.command import CommandGroup, CommandResult, read_file_bounded
 from cli.layout import format_field_name, format_fields, is_brief, printable, short_id
 from cli.lookup import find_equivocation_evidence
@@ -245,7 +253,7 @@ def verify_receipt_file(session: Session, path: Path, genesis: Path | None, epoc
 
     This works offline. A receipt from an epoch above 0 also needs the file from caretrace ledger export --epochs, which
     is checked from genesis on. For evidence, the command shows who signed what, and checks both signatures.
-    scripts/verify_receipt.py does the same in one page of code.
+    FILE may also be the proof of a trail. audit patient --save writes one, and scripts that need no CareTrace.
 
     A reopening of the ledger may drop blocks. With a current file of epochs, or with --node, their receipts fail.
 
@@ -256,7 +264,7 @@ def verify_receipt_file(session: Session, path: Path, genesis: Path | None, epoc
     try:
         founded = load_file(read_file_bounded(genesis, GENESIS_BYTES_MAX) if genesis else _genesis_of(session))
         known = _epochs_of(session, epochs, founded)
-        data = read_file_bounded(path, max(CERTIFICATE_BYTES_MAX, PRODUCT_PROOF_BYTES_MAX))
+        data = read_file_bounded(path, max(CERTIFICATE_BYTES_MAX, PRODUCT_PROOF_BYTES_MAX, TRAIL_PROOF_BYTES_MAX))
         if is_erasure_certificate(data):
             # Imported late: only an erasure certificate needs it.
             from cli.commands.record.erasure import build_erasure_report, erasure_certificate_fields, with_reader_names
@@ -269,6 +277,8 @@ def verify_receipt_file(session: Session, path: Path, genesis: Path | None, epoc
             fields = _proven_state(verify_state_receipt(data, founded, known))
         elif is_entry_proof(data):
             fields = _proven_log_entry(data, lambda each: verify_receipt(each, founded, known))
+        elif is_trail_proof(data):
+            fields = _proven_trail(data, founded, known)
         elif is_product_proof(data):
             fields = _proven_pack(verify_product_proof(data, founded, known))
         else:
@@ -385,6 +395,26 @@ def _proven_log_entry(data: bytes, verify: Callable[[bytes], Proven]) -> dict[st
     entry.pop("actor_role", None)
     about = {"number": proof.patient.text if proof.patient else None, "sealed": rfc3339_from_ms(sealed_ms)}
     return {"valid": True, "member": proof.member, **entry, **about}
+
+
+def _proven_trail(data: bytes, genesis: Genesis, epochs: Epochs | None) -> dict[str, Any]:
+    """Check that a trail's proof lacks no outcome between its first one and its signed head."""
+    try:
+        proof = TRAIL_PROOF.decode(data)
+    except DecodeError as error:
+        raise ReceiptError(f"the proof of the trail is malformed: {error}") from None
+    signed = verify_head(proof, proof.patient, genesis, epochs)
+    if signed.header.version < HEADS_SINCE:
+        raise ReceiptError("the proof is from before the ledger had heads of trails")
+    verify_page(proof, proof.patient, signed.head)
+    return {
+        "valid": True,
+        "patient": encode_did(proof.patient),
+        "outcomes": len(proof.entries),
+        "complete_since": rfc3339_from_ms(proof.entries[0].time_ms) if proof.entries else None,
+        "complete_until": rfc3339_from_ms(signed.header.time_ms),
+        "earlier_outcomes": proof.skipped,
+    }
 
 
 def _proven_state(proven: StateProven) -> dict[str, Any]:

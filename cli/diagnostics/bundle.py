@@ -9,7 +9,7 @@ import platform
 import re
 import subprocess
 import time
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Sequence
 from importlib.metadata import distributions
 from pathlib import Path
 
@@ -26,6 +26,7 @@ from cli.session import load_config_in_force
 from node.settings.addresses import load_peer_addresses
 from node.settings.config import ConfigError
 from node.settings.home import Home
+from node.settings.variables import list_settings
 
 LOG_LINES = 1000
 _LOG_BYTES_MAX = 1 << 20
@@ -129,23 +130,16 @@ def _redact_condition(code: str, text: str, members: Collection[str]) -> str:
 
 
 def _collect_settings(home: Home) -> dict[str, object]:
+    """Texts can hold passwords or the names of staff, so most only show that they are set."""
     try:
-        return dict(_list_settings(load_config_in_force(home), ""))
+        config = load_config_in_force(home)
     except ConfigError as error:
         return {"unavailable": error.code}
-
-
-def _list_settings(table: msgspec.Struct, prefix: str) -> Iterator[tuple[str, object]]:
-    """Yield each setting. Texts can hold passwords or the names of staff, so most only show that they are set."""
-    for field in msgspec.structs.fields(table):
-        name = prefix + field.name
-        value = getattr(table, field.name)
-        if isinstance(value, msgspec.Struct):
-            yield from _list_settings(value, f"{name}.")
-        elif name in _PUBLIC_SETTINGS or isinstance(value, int | float) or not value or value == field.default:
-            yield name, value
-        else:
-            yield name, HIDDEN
+    shown = {}
+    for name, value, default in list_settings(config):
+        is_public = name in _PUBLIC_SETTINGS or isinstance(value, int | float) or not value or value == default
+        shown[name] = value if is_public else HIDDEN
+    return shown
 
 
 def _collect_status(home: Home) -> dict[str, object]:

@@ -8,20 +8,22 @@ from pathlib import Path
 import msgspec
 
 from caretrace.keys.private_file import write_private
-from node.settings.config import Config
+from node.settings.config import ENVIRONMENT_PREFIX, Config
 from node.settings.home import Home
+from node.settings.variables import variables_of
 
 
 class RunningSettings(msgspec.Struct, frozen=True):
     """What a node publishes for the commands on its machine.
 
-    ``text`` is ``config.toml`` as it was at the start. ``values`` also has the node's environment variables.
+    ``text`` is ``config.toml`` as it was at the start. ``values`` also has what the node's ``variables`` have set.
     """
 
     pid: int
     socket: str
     text: str
     values: msgspec.Raw
+    variables: tuple[str, ...] = ()
 
     @property
     def config(self) -> Config | None:
@@ -38,7 +40,8 @@ def running_settings_file(home: Home) -> Path:
 
 def save_running_settings(home: Home, config: Config, text: str) -> None:
     """Publish the settings of this process."""
-    published = RunningSettings(os.getpid(), config.socket, text, msgspec.Raw(msgspec.json.encode(config)))
+    variables = tuple(name for name in variables_of(Config, ENVIRONMENT_PREFIX) if name in os.environ)
+    published = RunningSettings(os.getpid(), config.socket, text, msgspec.Raw(msgspec.json.encode(config)), variables)
     write_private(running_settings_file(home), msgspec.json.encode(published), replace=True, is_durable=False)
 
 

@@ -45,6 +45,16 @@ def apply_variables(
     return applied
 
 
+def list_settings(table: msgspec.Struct, prefix: str = "") -> Iterator[tuple[str, object, object]]:
+    """Yield the dotted name, the value and the default of each setting."""
+    for field in msgspec.structs.fields(table):
+        value = getattr(table, field.name)
+        if isinstance(value, msgspec.Struct):
+            yield from list_settings(value, f"{prefix}{field.name}.")
+        else:
+            yield prefix + field.name, value, field.default
+
+
 def _settings_of(table: type[msgspec.Struct], path: tuple[str, ...]) -> Iterator[_Setting]:
     for name, annotation in table.__annotations__.items():
         types = tuple(_types_in(annotation))

@@ -10,8 +10,8 @@ from pathlib import Path
 from tests.support.source_tree import PACKAGES, ROOT, files
 
 
-def build_wheel(folder: Path) -> Path:
-    """Build the wheel from what a clone has."""
+def build_wheel(folder: Path, project: str = ".") -> Path:
+    """Build the wheel of the project in a folder of the repository, from what a clone has."""
     source = folder / "source"
     built_from = [path for part in (*PACKAGES, "configs", "docs", "requirements") for path in files(ROOT / part)]
     for path in (*built_from, *(ROOT / name for name in ("pyproject.toml", "setup.py", "README.md", "LICENSE"))):
@@ -21,7 +21,7 @@ def build_wheel(folder: Path) -> Path:
     (source / "tests").mkdir()
     (source / "tests" / "test_nothing.py").touch()
     build = "import setuptools.build_meta as backend, sys; backend.build_wheel(sys.argv[1])"
-    subprocess.run([sys.executable, "-c", build, str(folder)], cwd=source, check=True, capture_output=True)
+    subprocess.run([sys.executable, "-c", build, str(folder)], cwd=source / project, check=True, capture_output=True)
     (wheel,) = folder.glob("*.whl")
     return wheel
 

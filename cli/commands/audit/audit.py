@@ -25,6 +25,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
+from pathlib import Path
 from typing import get_args
 
 import click
@@ -85,7 +86,7 @@ from cli.layout import (
 )
 from cli.local_time import Zone, format_time_cell, format_zone_for_heading, hospital_zone, with_local_times
 from cli.lookup import format_actor
-from cli.options import hospital_name, scoped_to_member, with_read_only_session
+from cli.options import FOLDER, hospital_name, scoped_to_member, with_read_only_session
 from cli.summary import StatusMark, Summary, format_count, format_local_time
 from cli.times import SINCE, UP_TO
 from cli.trail_acts import count_accesses
@@ -105,6 +106,7 @@ from cli.trail_formats import (
     select_output_format,
 )
 from cli.trail_gaps import noting_gaps
+from cli.verifier_files import save_trail_proofs
 from node.formats.fhir.audit_event import audit_event_bundle
 
 # --- caretrace audit --------------------------------------------------------------------------------------------------
@@ -190,6 +192,7 @@ def audit() -> None:
 @click.option("--unfold", is_flag=True, help="Show every access event, also of service clients and ward lists.")
 @click.option("--repeats", is_flag=True, help="Show instead how often permits were used again, from this member's log.")
 @click.option("--prove", is_flag=True, help="Verify each entry, and prove that none is missing. Includes linked DIDs.")
+@click.option("--save", metavar="DIR", type=FOLDER, help="Prove, and save the proof with the scripts that verify it.")
 @with_read_only_session
 @scoped_to_member
 @noting_gaps
@@ -203,6 +206,7 @@ def show_patient_trail(
     unfold: bool,
     repeats: bool,
     prove: bool,
+    save: Path | None,
     **bounds: int | None,
 ) -> CommandResult:
     """Show a patient's audit trail, oldest first, and who accessed their records.
@@ -219,6 +223,7 @@ def show_patient_trail(
     and do not change the exit code. No proof covers names, roles, what a row says of a consent's terms, or what a
     hospital has not logged.
     """
+    prove = prove or save is not None
     if repeats and (prove or looks):
         other = "--prove" if prove else "--looks"
         raise usage_error(f"{other} cannot be combined with --repeats", "run the command once with each")
@@ -235,6 +240,8 @@ def show_patient_trail(
     if looks and not prove:
         return build_access_report_output(session, history.fetch(query), form, is_unfolded=unfold)
     proved = verify_linked_trails(session, did, query, may_prompt=looks) if prove else None
+    if proved and save:
+        save_trail_proofs(session, proved, save)
     trail = (
         _proved_fields(proved, without)
         if proved

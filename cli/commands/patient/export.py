@@ -38,7 +38,6 @@ from caretrace.answers.gaps import RecordGap
 from caretrace.answers.product import PatientImplants
 from caretrace.answers.record import Record
 from caretrace.answers.worklist import OwnChart
-from caretrace.client import trail_lines
 from caretrace.client.behind import describe_old_state
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, convert_response
@@ -94,6 +93,7 @@ from cli.record_files import add_file_extensions
 from cli.summary import StatusMark, format_count, format_local_time
 from cli.trail_formats import FIELDS, as_csv, as_excel_tsv, parse_trail_entry
 from cli.trail_gaps import noting_gaps
+from cli.verifier_files import OFFLINE, write_verifier
 from node.hospital.access_log.entries import LogMismatchError
 
 # --- The exported chart -----------------------------------------------------------------------------------------------
@@ -372,7 +372,6 @@ class ChartExporter:
 # --- caretrace patient export -----------------------------------------------------------------------------------------
 
 
-_OFFLINE = Path(__file__).parents[2] / "offline"
 _README = "README.txt"
 
 
@@ -545,19 +544,13 @@ def _write_access_history(
 
 def _write_offline(session: Session, patient: str, folder: Path) -> None:
     """Write what verifies the export without a node: genesis, the chain of epochs, the verifier; and the README."""
-    pin = session.wallet.pin()
-    assert pin is not None, "a verified receipt has pinned the network"
-    write_private(folder / "genesis.json", pin.genesis.encode(), replace=True)
-    write_private(folder / "epochs.bin", session.epochs.render(), replace=True)
-    for name in ("verify_receipt", "verify_export"):
-        write_private(folder / f"{name}.py", (_OFFLINE / name).read_bytes(), replace=True)
-    write_private(folder / "trail_lines.py", Path(trail_lines.__file__).read_bytes(), replace=True)
+    write_verifier(session, folder)
     time = datetime.now(UTC).isoformat(timespec="seconds")
     trail_gaps = [period.describe() for period in lost_periods_within(session, {})]
     if moment := session.freshness.gap_from:
         trail_gaps.append(describe_old_state(session, moment, format_local_time))
     gaps = "".join(f"\nThis file may be incomplete.\n{each}\n" for each in trail_gaps)
-    template = (_OFFLINE / _README).read_text()
+    template = (OFFLINE / _README).read_text()
     words = template.format(patient=patient, time=time, network=session.genesis.body.name, gaps=gaps)
     write_private(folder / _README, words.encode(), replace=True)
 

@@ -659,6 +659,7 @@ FIELD = "http."
 
 def operation_outcome(status: int, code: str, title: str, detail: str, field: str = "") -> dict[str, Any]:
     """Build the OperationOutcome for an error; ``field`` names the argument or the element at fault."""
+    title = detail if title == code else title  # Clients show this text, so it is never a bare code.
     issue: dict[str, Any] = {
         "severity": "error",
         "code": _ISSUE_TYPES.get(status, "processing" if status < 500 else "exception"),
