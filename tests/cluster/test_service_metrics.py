@@ -28,8 +28,8 @@ def test_a_hospital_counts_its_reads_and_emergencies_and_names_nobody(network: R
     record = network.add_record()
     emergency = ("access", "emergency", "--patient", "pia", "--reason", "OVRER", "--words", "unconscious", *BEN)
 
-    network.ask(*emergency)
-    network.ask("record", "get", record, "--purpose", "BTG", "--out", str(tmp_path / "copy"), *BEN)
+    case = network.ask(*emergency)["case"]
+    network.ask("record", "get", record, "--case", case, "--out", str(tmp_path / "copy"), *BEN)
 
     south, north = figures_of(network, "south"), figures_of(network, "north")
     assert south['caretrace_read_seconds_count{outcome="ok"}'] >= 1

@@ -19,14 +19,13 @@ def sources_in(answer):
     return {each["name"]: (each["value"], each["source"]) for each in answer["settings"]}
 
 
-def test_a_stopped_nodes_settings_come_from_its_file_the_environment_or_the_defaults(tmp_path, monkeypatch):
+def test_a_stopped_nodes_settings_come_from_its_file_the_environment_or_the_defaults(tmp_path):
     (tmp_path / "config.toml").write_text(SETTINGS)
-    monkeypatch.setenv("CARETRACE_LOG_LEVEL", "debug")
-    monkeypatch.setenv("CARETRACE_SOURCE_TREATMENT_DAYS", "3")
+    more = {"CARETRACE_LOG_LEVEL": "debug", "CARETRACE_SOURCE_TREATMENT_DAYS": "3"}
     show = ("config", "show", "--home", str(tmp_path))
 
-    every = answer_of(caretrace(*show, "--json", folder=tmp_path))
-    changed = answer_of(caretrace(*show, "--changed", "--json", folder=tmp_path))
+    every = answer_of(caretrace(*show, "--json", folder=tmp_path, more=more))
+    changed = answer_of(caretrace(*show, "--changed", "--json", folder=tmp_path, more=more))
 
     assert (every["running"], sources_in(every)["metrics_tcp"]) == (False, ("off", "default"))
     assert sources_in(changed) == {
