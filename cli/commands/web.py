@@ -95,6 +95,7 @@ _FORWARDED_HEADERS = (
     "Accept-Encoding",
     "CareTrace-Office",
     "Content-Type",
+    "Idempotency-Key",
     "If-None-Match",
     "Last-Event-ID",
     "Range",

@@ -196,6 +196,8 @@ class PatientMessageExchange:
             details = msgspec.json.decode(content, type=PrivateMessageDetails)
         except (SealError, msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             raise RequestRefusedError("message.invalid") from None
+        if request.kind != "erasure" and not details.words.strip():
+            raise RequestRefusedError("message.invalid")
         return StoredMessage(
             id=request.id,
             kind=request.kind,

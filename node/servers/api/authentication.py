@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 from hashlib import sha256
 
 from starlette.requests import Request
-from starlette.types import Scope
+from starlette.types import ASGIApp, Receive, Scope, Send
 from typing_extensions import override
 
 from caretrace.keys.did import encode_did
@@ -17,6 +17,7 @@ from node.ledger.contracts.entries import Practitioner
 from node.ledger.views.disclosure import StateWithDisclosurePermits
 from node.servers.api.authorization import enforce_view_policy, not_a_party_error, viewer_in_header
 from node.servers.api.daily_access_events import ResponseLogger
+from node.servers.api.idempotency import IdempotencyGuard
 from node.servers.api.middleware import Authenticator, read_whole_body
 from node.servers.api.responses import FHIR_PATH, ProblemError, parse_did_param
 from node.servers.api.routes import OFFICE_HEADER, Route, RouteTable
@@ -38,6 +39,11 @@ class NodeAuthenticator(Authenticator):
         self._staff_access_logger = StaffAccessLogger(services)
         self._response_logger = ResponseLogger(services)
         self._places = CallerConcurrencyLimiter()
+        self._idempotency = IdempotencyGuard(services)
+
+    @override
+    async def respond(self, app: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
+        await self._idempotency.respond(app, scope, receive, send)
 
     @override
     def logs_response(self, route: Route, scope: Scope) -> bool:

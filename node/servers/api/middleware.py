@@ -12,6 +12,7 @@ The steps and the routes share these keys of the ASGI ``scope``, besides those t
 * ``at_entrance``: the authenticator is still deciding.
 * ``problem``: the code of the error in the response.
 * ``change``: how the request changes who controls a chart, for the security log.
+* ``is_repeat``: it has got the response of an earlier request, and changed nothing.
 * ``only_for``: the member for which the response was filtered.
 * ``failed_in_part``: a response with the status 200 lacks a record because of an outage or a loss.
 * ``opens_emergency``: the request is for an emergency.
@@ -64,6 +65,10 @@ class Authenticator(ABC):
         It names the caller in ``scope["who"]``, and their staff role in ``scope["office"]``. If it reads the body, it
         leaves that in ``scope["body"]``.
         """
+
+    async def respond(self, app: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
+        """Let the routes answer an admitted request. A node answers a repeated one itself."""
+        await app(scope, receive, send)
 
     def explain_unknown(self, path: str) -> str | None:  # noqa: ARG002
         """Return where else to ask for a path that this listener does not have, if that is known."""
@@ -155,7 +160,7 @@ class AccessControlMiddleware:
                 else:
                     await send(message)
 
-            await self._app(scope, receive, holding)
+            await authenticator.respond(self._app, scope, receive, holding)
             if held:
                 await authenticator.log_response(route, request, b"".join(each.get("body", b"") for each in held))
             for message in held:
@@ -180,7 +185,8 @@ class AccessControlMiddleware:
         events = self._authenticator.events
         code = scope.get("problem", "")
         facts = {"route": route.name if route else "", "status": status, "code": code}
-        if route and status < 300 and (change := scope.get("change") or CHANGING_ROUTES.get(route.name)):
+        has_run = status < 300 and "is_repeat" not in scope
+        if route and has_run and (change := scope.get("change") or CHANGING_ROUTES.get(route.name)):
             events.write("file.change", scope, change=change, **facts)
         # An authenticator returns 404 for what does not concern the caller.
         if code and (status in _REFUSED or (status == 404 and scope.get("at_entrance"))):

@@ -234,12 +234,20 @@ def decode_json(body: bytes, body_type: type[T]) -> T:
     """Decode JSON as the type ``body_type``.
 
     Raises:
-        ProblemError: it does not match the type.
+        ProblemError: it does not match the type, or a required text has only spaces.
     """
     try:
-        return msgspec.json.decode(body, type=body_type)
+        decoded = msgspec.json.decode(body, type=body_type)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise ProblemError(400, "request.invalid", str(error)) from None
+    for name in getattr(decoded, "__struct_fields__", ()):
+        if isinstance(text := getattr(decoded, name), str) and text.isspace() and _is_required(body_type, name):
+            raise ProblemError(400, "request.invalid", f"{name} has only spaces", field=name)
+    return decoded
+
+
+def _is_required(struct: Any, name: str) -> bool:
+    return any(each.name == name and each.required for each in msgspec.structs.fields(struct))
 
 
 async def read_body(request: Request, body_type: type[T]) -> T:

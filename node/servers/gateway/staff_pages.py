@@ -36,6 +36,7 @@ from starlette.responses import PlainTextResponse, RedirectResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 from typing_extensions import override
 
+from caretrace.operations.operation import IDEMPOTENCY_HEADER
 from caretrace.protocol.versions import PROTOCOL_HEADER
 from node.hospital.sso.openid_client import (
     NOT_REUSABLE,
@@ -324,7 +325,8 @@ class StaffPagesMiddleware(Authenticator):
         session = request.scope["staff_session"]
         body = await request.body()
         target = b"?".join(filter(None, (request.scope["raw_path"], request.scope["query_string"]))).decode("latin-1")
-        headers = {name: request.headers[name] for name in ("content-type", OFFICE_HEADER) if name in request.headers}
+        forwarded = ("content-type", OFFICE_HEADER, IDEMPOTENCY_HEADER)
+        headers = {name: request.headers[name] for name in forwarded if name in request.headers}
         headers[PROTOCOL_HEADER] = request.headers.get(PROTOCOL_HEADER, "0")  # The page verifies receipts itself.
         tokens = session.tokens
         response = await self._send(client, tokens, request.method, target, body, headers)

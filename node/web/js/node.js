@@ -102,9 +102,10 @@ export const isPassing = ({ code, status }) =>
 
 /**
  * Ask the node, signed by a person. What failed for a while is asked again: the node is busy or restarts, or the
- * device's clock was set. Everything that is asked may be asked twice: a transaction counts once, by its id.
+ * device's clock was set. All tries have one `Idempotency-Key`, so that the node carries the request out once.
  */
 export async function ask(me, method, path, { body = /** @type {Uint8Array | null} */ (null), type = 'application/msgpack', triesMax = TRIES_MAX } = {}) {
+  const once = method === 'POST' && { 'idempotency-key': base64(random(16)) };
   let clockTries = 0;
   for (let tries = 1; ; tries += 1) {
     try {
@@ -113,7 +114,7 @@ export async function ask(me, method, path, { body = /** @type {Uint8Array | nul
         const headers = me.kind === 'staff' || me.isByLogin ? { ...me.headers, 'content-type': type }
           : await signedHeaders(me, method, nodeOrigin() + path, body, type);
         headers['caretrace-protocol'] = String(PROTOCOL_NEWEST);
-        return answered(await reach(path, { method, headers, body, cache: 'no-store' }));
+        return answered(await reach(path, { method, headers: { ...headers, ...once }, body, cache: 'no-store' }));
       });
     } catch (error) {
       await me.onRefused?.(error);

@@ -131,6 +131,7 @@ class FullHospital(Merger):
     def examples(self):
         """By table: a key, and the fields that its value must have."""
         return {
+            "answered": (ANY_ID, {}),
             "consenting ": ("1950-01-01 otto bleibt", {}),
             "conversion of ": (self.record, {"facts": {"a fact"}}),
             "copydue": (bytes(8), {}),

@@ -1,0 +1,59 @@
+"""Stores the requests that had an ``Idempotency-Key``, with their encrypted responses. All calls block on a disk.
+
+``node.servers.api.idempotency`` has the rules.
+"""
+
+import msgspec
+
+from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.table_rules import Drop, Keep, Key
+from node.hospital.vault.tables import Table
+
+KEPT_MS = 86_400_000
+_SWEPT_ROWS = 16
+
+
+class AnsweredRequest(msgspec.Struct, frozen=True):
+    """When a request arrived, and its response once that is known."""
+
+    time_ms: int
+    response: bytes = b""
+
+
+_ANSWERED = Table(
+    "answered",
+    Key[bytes]("digest of a caller and an `Idempotency-Key`"),
+    AnsweredRequest,
+    content="the response to a changing request, which only its caller's key decrypts",
+    on_damage="fail",
+    at_merger=Drop("callers repeat a request at the node that got it"),
+    at_forget=Keep("the node cannot read it, and removes it after a day"),
+    after_restore="backup",
+)
+
+
+class AnsweredRequestStore:
+    """The rows of one member. Only one caller at a time may use a ``name``."""
+
+    def __init__(self, data_keys: DataKeyStore) -> None:
+        self._rows = _ANSWERED.open(data_keys)
+
+    def begin(self, name: bytes, now_ms: int, has_room: bool) -> AnsweredRequest | None:
+        """Return a request's row. If it has none and ``has_room``, store one, and remove some old ones."""
+        rows = self._rows
+        if (earlier := rows.get(name)) or not has_room:
+            return earlier
+        with rows.transaction():
+            for other in rows.rows.sweep_names(_SWEPT_ROWS)[0]:
+                if (row := rows.get(other)) and row.time_ms < now_ms - KEPT_MS:
+                    rows.remove(other)
+            rows.put(name, AnsweredRequest(now_ms))
+        return None
+
+    def finish(self, name: bytes, response: bytes | None) -> None:
+        """Add the response to a request's row. None says that the request had no effect, and removes the row."""
+        begun = self._rows.get(name)
+        if begun and response:
+            self._rows.put(name, AnsweredRequest(begun.time_ms, response))
+        elif begun:
+            self._rows.remove(name)

@@ -1,0 +1,213 @@
+"""A request whose response is lost has one effect, and its repeat gets the first response."""
+
+import re
+from collections import Counter
+from contextlib import asynccontextmanager
+from itertools import count
+from unittest.mock import patch
+
+import httpx
+import pytest
+import trio
+from starlette.requests import Request
+from starlette.responses import JSONResponse
+
+from caretrace.client.http import Json, NodeClient
+from caretrace.keys.did import encode_did
+from node.hospital.vault.answered_requests import KEPT_MS, AnsweredRequestStore
+from node.hospital.vault.errors import VaultFullError
+from node.hospital.vault.tables import DECLARED
+from node.servers.api import idempotency
+from node.servers.api.app import create_app, declared_routes
+from node.servers.api.authentication import OperatorAuthenticator
+from node.servers.api.idempotency import REPEATABLE, needs_row
+from node.servers.api.middleware import AccessControlMiddleware
+from node.servers.api.responses import ProblemError
+from node.servers.api.routes import RouteTable
+from node.servers.token_socket.routes import OWN_ROUTES
+from tests.support.api_server import served, services_of, until
+from tests.support.hospitals import PIA
+from tests.support.patience import PATIENCE_S
+
+ROUTES = [*OWN_ROUTES, *declared_routes()]
+GIVE = "/v1/counter/give"
+KEY = {"Idempotency-Key": "6f1c0b5e-8f43-4a55-9d0e-3a1b7c2d9e10"}
+
+
+class CountingNode:
+    """North's access control, in front of routes that count their effects."""
+
+    def __init__(self, north, chain):
+        self.services = services_of(north, chain)
+        self.rows = DECLARED["answered"].open(north.data_keys)
+        self.effects = Counter()
+        self.failure = None
+        self.may_answer = trio.Event()
+        self.may_answer.set()
+        self.restart()
+
+    def restart(self):
+        self.app = AccessControlMiddleware(self._answer, OperatorAuthenticator(RouteTable(ROUTES), self.services))
+        self.client = httpx.AsyncClient(transport=httpx.ASGITransport(self.app), base_url="http://node")
+
+    async def _answer(self, scope, receive, send):
+        await Request(scope, receive).body()
+        name = scope["declared"].name
+        self.effects[name] += 1
+        await self.may_answer.wait()
+        if self.failure and not isinstance(self.failure, ProblemError):
+            raise self.failure
+        await (self.failure or JSONResponse({"effect": self.effects[name], "name": "Quasten"}))(scope, receive, send)
+
+    async def give(self, headers=KEY, **body):
+        told = (await self.client.post(GIVE, json=body, headers=headers)).json()
+        return told.get("effect") or told["code"]
+
+
+@pytest.fixture
+def node(north, chain):
+    return CountingNode(north, chain)
+
+
+@asynccontextmanager
+async def losing_each_first_response(app, folder):
+    """Yield a socket whose every second connection ends when the node begins to respond."""
+    numbers = count()
+
+    async def relay(client):
+        is_lost = next(numbers) % 2 == 0
+        async with client, await trio.open_unix_socket(folder / "n") as server, trio.open_nursery() as both:
+
+            async def forward():
+                async for data in client:
+                    await server.send_all(data)
+                both.cancel_scope.cancel()
+
+            both.start_soon(forward)
+            async for data in server:
+                if is_lost:
+                    break
+                await client.send_all(data)
+            both.cancel_scope.cancel()
+
+    listener = trio.socket.socket(trio.socket.AF_UNIX)
+    await listener.bind(str(folder / "r"))
+    listener.listen()
+    async with served(app, folder / "n"), trio.open_nursery() as nursery:
+        nursery.start_soon(trio.serve_listeners, relay, [trio.SocketListener(listener)])
+        yield NodeClient("north", folder / "r", PATIENCE_S)
+        nursery.cancel_scope.cancel()
+
+
+async def test_every_changing_route_has_one_effect_if_its_first_response_is_lost(node, tmp_path):
+    changing = [*filter(needs_row, ROUTES)]
+
+    async with losing_each_first_response(node.app, tmp_path) as client:
+        for route in changing:
+            path = re.sub(r"\{.*?\}", "1", route.path)
+            assert (await trio.to_thread.run_sync(client.post, path, {}, Json))["effect"] == 1, route.name
+
+    assert node.effects == {route.name: 1 for route in changing}
+    assert {f"POST {GIVE}", "POST /v1/counter/implants", "POST /v1/officer/review"} < node.effects.keys()
+    assert {route.name for route in ROUTES} > REPEATABLE
+
+
+async def test_a_repeat_gets_the_first_response_after_a_restart_and_the_store_cannot_read_it(node):
+    assert await node.give() == 1
+    node.restart()
+
+    assert [await node.give(), await node.give(lot="another"), await node.give({}), await node.give({})] == [
+        *(1, "idempotency.reused", 2, 3)
+    ]
+    (row,) = node.rows.values()
+    assert b"Quasten" not in row.response
+
+
+async def test_another_caller_with_the_same_key_does_not_get_the_response(node):
+    for headers in (KEY, KEY | {"CareTrace-Office": "desk"}):
+        await node.client.post("/v1/patient-files/checks", headers=headers)
+
+    assert node.effects == {"POST /v1/patient-files/checks": 2}
+
+
+async def test_a_repeat_that_overtakes_the_first_response_waits_for_it(node):
+    node.may_answer = trio.Event()
+    answers = []
+
+    async def give():
+        answers.append(await node.give())
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(give)
+        await until(lambda: bool(node.effects))
+        nursery.start_soon(give)
+        await trio.testing.wait_all_tasks_blocked()
+        node.may_answer.set()
+
+    assert answers == [1, 1]
+
+
+@pytest.mark.parametrize(
+    ("status", "code", "repeat"),
+    [
+        (409, "product.recalled", 2),
+        (429, "mempool.full", 2),
+        (503, "node.not_ready", 2),
+        (409, "tx.not_committed", "tx.not_committed"),
+        (500, "disk.failed", "disk.failed"),
+    ],
+)
+async def test_a_refusal_runs_again_and_a_failure_that_may_have_had_an_effect_does_not(node, status, code, repeat):
+    node.failure = ProblemError(status, code, "no")
+    assert await node.give() == code
+    node.failure = None
+
+    assert await node.give() == repeat
+
+
+async def test_a_request_that_the_node_did_not_finish_is_not_carried_out_again(node):
+    node.failure = OSError("the node stops")
+    with pytest.raises(OSError, match="stops"):
+        await node.give()
+    node.failure = None
+    node.restart()
+
+    assert await node.give() == "idempotency.unsure"
+
+
+async def test_a_response_above_the_limit_is_not_kept_and_its_request_not_repeated(node):
+    with patch.object(idempotency, "RESPONSE_BYTES_MAX", 10):
+        assert [await node.give(), await node.give()] == [1, "idempotency.unsure"]
+
+
+async def test_a_full_disk_refuses_no_request(node, caplog):
+    with patch.object(AnsweredRequestStore, "begin", side_effect=VaultFullError("full")):
+        assert await node.give() == 1
+
+    assert "without protection" in caplog.text
+
+
+async def test_later_requests_remove_a_row_after_a_day_and_reads_store_none(node, chain):
+    await node.give()
+    await node.client.post("/v1/patient-names/find", headers={"Idempotency-Key": "a search"})
+    chain.time_ms += KEPT_MS - 1000
+    await node.give({"Idempotency-Key": "second"})
+    assert len([*node.rows.values()]) == 2
+
+    chain.time_ms += 2000
+    await node.give({"Idempotency-Key": "third"})
+
+    assert len([*node.rows.values()]) == 2
+
+
+@pytest.mark.parametrize("text", [" ", "\n\t ", "\u00a0\u3000"])
+async def test_a_required_text_of_only_spaces_is_refused(north, chain, text):
+    app = create_app(services_of(north, chain))
+    post = httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://node").post
+    notice = {"patient": encode_did(PIA.key), "look_time": "2027-01-04T10:00:00Z"}
+    chain.register(PIA)
+
+    refused = (await post("/v1/officer/notice", json=notice | {"look_time": text})).json()
+
+    assert (refused["code"], refused["field"]) == ("request.invalid", "look_time")
+    assert (await post("/v1/officer/notice", json=notice | {"words": text})).is_success
