@@ -316,7 +316,7 @@ class CounterVerdict(Struct, kw_only=True):
     """What a pharmacist may do with a scanned pack. ``answer`` is the code of the message to display.
 
     A pack that this member has ``given`` out also says by whom, and whether that is ``reported`` to the ledger.
-    If it has no serial number, ``handover`` names that act. ``expiry`` is from the barcode, and ``expires`` from the
+    ``handover`` names that act. ``expiry`` is from the barcode, and ``expires`` from the
     ledger. ``unconfirmed`` says that the serial number belongs to an implant, for which a release up to 0.5.0 may have
     chosen it. Only a pack whose manufacturer is no member has ``may_give_unverified``; it ``expires`` as printed.
 
@@ -347,6 +347,11 @@ class CounterVerdict(Struct, kw_only=True):
     may_give_unverified: Omittable[bool] = UNSET
     is_implant: Omittable[bool] = UNSET
     parts: Omittable[int] = UNSET
+    # Somebody has got a part of this pack or, without a serial number, of its lot.
+    may_undo_part: Omittable[bool] = UNSET
+    # Who has the pack, if the scan asks for that and the dispensing can be undone.
+    patient: Omittable[Did] = UNSET
+    ward: Omittable[str] = UNSET
 
 
 class DeviceVerdict(Struct, kw_only=True):
@@ -433,15 +438,19 @@ class Arrivals(Struct, kw_only=True):
 
 
 class DispensedPack(Struct, kw_only=True):
-    """A pack that left the counter, and the pharmacist who dispensed it."""
+    """A pack, a part of one or an implant that somebody got, and who has recorded that."""
 
     serial: str | None
     given: Time
     given_by: Did | None
+    is_implant: bool = False
 
 
 class RecallTask(Struct, kw_only=True):
-    """A recall's task: clear the ``shelf``, tell the ``patient`` or ``ward`` in ``who``, or trace the ``unnamed``."""
+    """A recall's task: clear the ``shelf``, tell the ``patient`` or ``ward`` in ``who``, or trace the ``unnamed``.
+
+    A ``callback`` is for a patient who was contacted, and whose entry was then found to be a mistake.
+    """
 
     task: Hex
     kind: str
@@ -514,6 +523,8 @@ class RecallMatches(Struct, kw_only=True):
     patients: int
     wards: int
     other_products: list[str] = []
+    # The same recall was in force before this request.
+    was_entered: bool = False
 
 
 class EnteredRecall(Struct, kw_only=True):

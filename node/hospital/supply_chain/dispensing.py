@@ -488,6 +488,24 @@ class PharmacistActionRecorder(Worker[LedgerUnitId]):
             self._stock_store.dispensings.record_handover(replace(noted, tx_id=done.transaction))
             await self._commit_waiter.wait_for(done.transaction)
 
+    async def take_back(self, pack: Pack, pharmacist: bytes, now_s: int) -> None:
+        """Take back a pack that its recipient has had. Unlike after an undo, recalls still name them.
+
+        Raises:
+            SupplyChainError: as for ``undo``.
+        """
+        unit = self._stock.unit(pack)
+        async with self._reporting:
+            if self._own_dispensing(unit):
+                await self._commit_waiter.wait_for((await self._dispensing.take_back(pack)).transaction)
+                return
+            # The ledger has never learned that it left. A refused report has stored its entry already.
+            for each in self._stock_store.dispensings.unreported(unit):
+                if each.refusal is None:
+                    returned = replace(self._stock_store.dispensings.entry_of(each), is_returned=True)
+                    await in_thread(self._recipients.add, returned)
+        await self.undo(pack, pharmacist, now_s)
+
     def current(self, unit: LedgerUnitId) -> PharmacistDispensingAction | None:
         """Return how a pack was dispensed; None if it is in stock, or was not dispensed at this counter."""
         dispensing = self._own_dispensing(unit)

@@ -35,6 +35,7 @@ from node.ledger.contracts.product import UNDO_DAYS
 from node.ledger.contracts.protocol import version_in_force
 
 _DAY_MS = 86_400_000
+_FIRST_YEAR = 1950
 
 
 def implant_at_counter_error() -> SupplyChainError:
@@ -82,8 +83,9 @@ class ImplantCorrectionService:
         """Record that a device was taken out. This blocks."""
         now_ms = self._context.wall_ms()
         # The nurse's day may be ahead of UTC. The day of the entry is no limit: a past implant is recorded late.
-        if (day - date(1970, 1, 1)).days > now_ms // _DAY_MS + 1:
-            raise SupplyChainError("request.invalid", "the day of the removal is in the future", "removed_on")
+        if day.year < _FIRST_YEAR or (day - date(1970, 1, 1)).days > now_ms // _DAY_MS + 1:
+            detail = f"the day of the removal is in the future, or before {_FIRST_YEAR}"
+            raise SupplyChainError("request.invalid", detail, "removed_on")
         correction = ImplantCorrection(
             kind="removed", by=by, time_ms=now_ms, removed_on=day.isoformat(), keeps_dispensing=True
         )

@@ -21,6 +21,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, Worker
 from node.hospital.supply_chain.dispensing import REPORT_EVERY_S, DispensingService, PharmacistActionRecorder
+from node.hospital.supply_chain.lot_stock import LotStockLocator
 from node.hospital.supply_chain.recipient_store import GivenItem, series_group
 from node.hospital.supply_chain.recipients import RecipientRegister
 from node.hospital.supply_chain.sending import CommitWaiter, Submission
@@ -44,6 +45,7 @@ class LateDispensingWorker(Worker[LedgerUnitId]):
         self,
         context: MemberContext,
         stock: StockLocator,
+        lots: LotStockLocator,
         recipients: RecipientRegister,
         dispensing: DispensingService,
         handovers: PharmacistActionRecorder,
@@ -51,6 +53,7 @@ class LateDispensingWorker(Worker[LedgerUnitId]):
     ) -> None:
         super().__init__(context)
         self._stock = stock
+        self._lots = lots
         self._recipients = recipients
         self._dispensing = dispensing
         self._handovers = handovers
@@ -97,17 +100,22 @@ class LateDispensingWorker(Worker[LedgerUnitId]):
 
     async def _attempt(self, unit: LedgerUnitId, *, is_backdated: bool) -> list[Submission] | None:
         """Return the transaction, if one was needed and accepted; None if the attempt must be repeated."""
+        self._lots.awaiting_report.add(unit)
         if unit in self._reporting or not self._handovers.is_connected():
             return None
         self._reporting.add(unit)
         try:
-            return await self._report_if_in_stock(unit, is_backdated=is_backdated)
+            submitted = await self._report_if_in_stock(unit, is_backdated=is_backdated)
         except SupplyChainError as error:
             log.warning("a patient has a pack that the ledger keeps in stock: %s", error)
             # Only a refusal because of the goods is final.
-            return [] if error.code.startswith("product.") else None
+            if not error.code.startswith("product."):
+                return None
+            submitted = []
         finally:
             self._reporting.remove(unit)
+        self._lots.awaiting_report.discard(unit)
+        return submitted
 
     async def _report_if_in_stock(self, unit: LedgerUnitId, *, is_backdated: bool) -> list[Submission]:
         item = await in_thread(self._unreported_entry, unit, reads_only=True)

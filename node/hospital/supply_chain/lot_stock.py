@@ -51,6 +51,8 @@ class LotStockLocator:
         self._serials = serials
         self._stock = stock
         self._chosen_ms: dict[LedgerUnitId, int] = {}
+        self.awaiting_report = set[LedgerUnitId]()
+        """The units that ``late_dispensings`` has yet to take out of the stock."""
 
     def entry(self, gtin: str, lot: str) -> LotEntry:
         """Return what the ledger has about a lot.
@@ -189,6 +191,8 @@ class LotStockLocator:
     def _unreported(self) -> defaultdict[bytes, Runs]:
         """Return, by series, the units that were dispensed while offline. The ledger still has them in stock."""
         numbers = defaultdict[bytes, list[int]](list)
+        for unit in [*self.awaiting_report]:
+            numbers[unit.series].append(unit.number)
         for each in self._stock_store.dispensings.unreported():
             if each.refusal is None:
                 numbers[each.series].append(each.number)

@@ -80,9 +80,10 @@ class LocalRecallService:
         matches.other_products = sorted({*listed.other_products, *with_same_lot} - {gtin})
         if matches.product is None and (name := " ".join(notice.name.split())):
             matches.product = Product(gtin=gtin, name=name)
+        matches.was_entered = any(each.id == recall.id for each in self._recalls.of_product(gtin))
         if not notice.dry_run:
             self._stock_store.catalog.change_products(put=filter(None, [matches.product]), remove=())
-            if all(each.id != recall.id for each in self._recalls.of_product(gtin)):
+            if not matches.was_entered:
                 self._recalls.put(recall)
         return matches
 

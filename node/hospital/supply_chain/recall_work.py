@@ -13,13 +13,14 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import encode, tagged_digest
 from caretrace.protocol.product_state import Runs, unit_count
 from node.hospital.member.context import MemberContext
+from node.hospital.supply_chain.implants import ImplantRegistry
 from node.hospital.supply_chain.inventory import InventoryQueries
 from node.hospital.supply_chain.labels import normalise_lot
 from node.hospital.supply_chain.local_recalls import LocalRecall
 from node.hospital.supply_chain.recall_finder import RecallFinder
 from node.hospital.supply_chain.recall_rules import LotRecall
 from node.hospital.supply_chain.recipient_store import DAMAGED, GivenItem
-from node.hospital.supply_chain.recipients import RecipientRegister, current
+from node.hospital.supply_chain.recipients import RecipientRegister
 from node.hospital.supply_chain.stock_store.store import StockStore
 from node.hospital.vault.errors import VaultError
 from node.ledger.views.rendering import format_time_ms, format_time_s
@@ -71,12 +72,14 @@ class RecallTaskList:
         inventory: InventoryQueries,
         recipients: RecipientRegister,
         finder: RecallFinder,
+        implants: ImplantRegistry,
     ) -> None:
         self._context = context
         self._stock_store = stock_store
         self._inventory = inventory
         self._recipients = recipients
         self._finder = finder
+        self._implants = implants
         self._finished: dict[tuple[str, str], tuple[object, _LotWork]] = {}
 
     def listed(self) -> list[RecallNotice]:
@@ -162,27 +165,36 @@ class RecallTaskList:
         )
         if len(recall.local) == 1 and not (recall.ledger_level or recall.has_recalled_packs):
             notice.entered_as = recall.local[0].id
-        notice.tasks = self._tasks(notice, recall, items)
         # A patient is misdirected if all her entries of this lot are cancelled. Her notice must be retracted.
         wrong = self._charts(each for each in items if each.is_cancelled)
         if wrong:
             wrong -= self._charts(each for each in items if not each.is_cancelled)
+        notice.tasks = self._tasks(notice, recall, items, wrong)
         return _LotWork(notice, {(patient, lot) for patient in wrong})
 
     def _charts(self, items: Iterable[GivenItem]) -> set[bytes]:
         return {self._recipients.current_chart(each.patient) for each in items if each.patient}
 
     def _packs_by_recipient(self, items: list[GivenItem]) -> dict[str, list[DispensedPack]]:
-        """Return the whole packs of medicines, by the patient's DID or the ward's name."""
+        """Return what each recipient got, by the patient's DID or the ward's name."""
         found = defaultdict[str, list[DispensedPack]](list)
-        for each in current(items):
-            if (each.patient or each.ward) and not (each.is_implant or each.is_part):
-                given_by = encode_did(each.pharmacist) if each.pharmacist else None
-                pack = DispensedPack(serial=each.serial, given=format_time_ms(each.time_ms), given_by=given_by)
-                found[each.ward or encode_did(self._recipients.current_chart(each.patient))].append(pack)
+        for each in items:
+            has_left = each.is_cancelled or (each.is_returned and each.ward)
+            if not has_left and (who := each.ward or self._implants.name_patient(each)):
+                pack = DispensedPack(
+                    serial=None if each.is_unconfirmed else each.serial,
+                    given=format_time_ms(each.time_ms),
+                    given_by=encode_did(each.pharmacist) if each.pharmacist else None,
+                    is_implant=each.is_implant,
+                )
+                # A pack whose late report was refused has an entry and a handover.
+                if not pack.serial or pack not in found[who]:
+                    found[who].append(pack)
         return found
 
-    def _tasks(self, notice: RecallNotice, recall: LotRecall, items: list[GivenItem]) -> list[RecallTask]:
+    def _tasks(
+        self, notice: RecallNotice, recall: LotRecall, items: list[GivenItem], wrong: set[bytes]
+    ) -> list[RecallTask]:
         dispensed = self._packs_by_recipient(items)
         extent = sum(unit_count(each.recalled) for each in recall.series.values())
         # A recall that was undone and entered again needs new calls.
@@ -197,6 +209,7 @@ class RecallTaskList:
             # Take the packs off the shelf, call each patient and ward, and look for those who cannot be named.
             *([task("shelf", None, notice.recalled_packs)] if notice.recalled_packs else []),
             *(task("patient", did) for did in (*notice.patients, *(notice.returned or ()))),
+            *(task("callback", did) for did in sorted(map(encode_did, wrong)) if task("patient", did).done),
             *(task("ward", name) for name in notice.wards),
             *([task("unnamed", None, notice.unnamed)] if notice.unnamed else []),
         ]

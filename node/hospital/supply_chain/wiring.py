@@ -95,7 +95,7 @@ class SupplyChainComponents:
             context, self.stock_store, self.stock, self.dispensing, self.undo_service, self.commit_waiter, recipients
         )
         self.late_dispensings = LateDispensingWorker(
-            context, self.stock, recipients, self.dispensing, self.handovers, self.commit_waiter
+            context, self.stock, self.lot_stock, recipients, self.dispensing, self.handovers, self.commit_waiter
         )
         self.deliveries = PartnerMessageWorker(context, self.stock_store, self.stock, self.lists)
         self.reports = RecallReportWorker(context, self.stock_store, self.stock, self.deliveries, recipients)
@@ -131,7 +131,7 @@ class SupplyChainComponents:
             finder,
         )
         self.arrivals = IncomingGoodsQueries(ledger, self.stock_store, self.serials, self.stock, finder.local)
-        self.recall_work = RecallTaskList(context, self.stock_store, self.inventory, recipients, finder)
+        self.recall_work = RecallTaskList(context, self.stock_store, self.inventory, recipients, finder, self.implants)
         self.quarantines = QuarantineQueries(ledger, self.serials)
         self.verification = PackVerifier(
             ledger,

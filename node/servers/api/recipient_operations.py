@@ -21,6 +21,8 @@ Example: the pharmacy issues a pack to a ward, which is a transaction. The ward 
 only the register. An undo of that second step also needs no transaction, because the pack does not return to the stock.
 """
 
+from contextlib import suppress
+
 from msgspec.structs import replace
 
 from caretrace.operations import goods
@@ -213,6 +215,11 @@ def _lacks_serial(operation: ToPatient, label: PackLabel, trade: SupplyChainComp
 async def _record_past(label: PackLabel, recipient: GivenItem, trade: SupplyChainComponents) -> list[Submission]:
     """Record a member's item with its contents, and then take them out of the stock as far as the ledger agrees."""
     packs = await in_thread(trade.packaging.with_contents, [Pack(label.gtin, label.serial)]) if label.serial else []
+    if not label.serial:
+        # Only its lot is recorded if the packs have serial numbers, or if none is in stock.
+        with suppress(SupplyChainError):
+            (pack,) = trade.lot_stock.choose(label.gtin, label.lot or "", 1, "usable first")
+            label = label._replace(serial=pack.serial)
     labels = [label, *(PackLabel(each.gtin, None, each.serial) for each in packs[1:])]
     items = [await in_thread(trade.off_ledger.record_fact, each, recipient) for each in labels]
     return [submitted for item in items for submitted in await trade.late_dispensings.report(item)]

@@ -13,6 +13,7 @@ from caretrace.keys.did import encode_did
 from node.hospital.supply_chain.implant_corrections import implant_at_counter_error
 from node.hospital.supply_chain.labels import PackLabel
 from node.hospital.supply_chain.recipient_store import GivenItem, ItemGroup
+from node.hospital.supply_chain.stock import SupplyChainError
 from node.hospital.supply_chain.wiring import SupplyChainComponents
 from node.ledger.views.rendering import format_time_ms, format_time_s
 
@@ -29,7 +30,7 @@ class UnverifiedCounter:
 
     def verdict(self, label: PackLabel, handover: str | None, is_guessed: bool = False) -> CounterVerdict:
         """Return what a pharmacist may do with a pack. No ledger can correct a scan that ``is_guessed``."""
-        given = self._find(label, handover)
+        given = self.find(label, handover)
         answer = self._service.obstacle(label, given) or ("scan-again" if is_guessed else "not-covered")
         expiry_s = self._service.expiry_s(label)
         shown = CounterVerdict(
@@ -50,7 +51,7 @@ class UnverifiedCounter:
             shown.is_implant = given.is_implant or UNSET
             shown.given = format_time_ms(given.time_ms)
             shown.given_by = encode_did(given.pharmacist) if given.pharmacist else None
-            shown.handover = UNSET if label.serial else _handover_of(given)
+            shown.handover = _handover_of(given)
         return shown
 
     def give(self, label: PackLabel, patient: bytes | None, ward: str, pharmacist: bytes) -> CounterVerdict:
@@ -63,13 +64,22 @@ class UnverifiedCounter:
 
     def undo(self, label: PackLabel, handover: str | None) -> CounterVerdict:
         """Remove a pack that was dispensed by mistake, and return the verdict of a new scan."""
-        given = self._find(label, handover)
+        given = self.find(label, handover)
         if given and given.is_implant:
             raise implant_at_counter_error()
         self._service.undo(label, [given])
         return self.verdict(label, None)
 
-    def _find(self, label: PackLabel, handover: str | None) -> GivenItem | None:
+    def take_back(self, label: PackLabel, handover: str | None) -> CounterVerdict:
+        """Record that a pack was brought back, and return the verdict of a new scan."""
+        given = self.find(label, handover)
+        if not (given and self.verdict(label, handover).may_undo):
+            raise SupplyChainError("product.not_dispensed", "this member has not dispensed this pack lately", "serial")
+        self._trade.recipients.end([given], "returned")
+        return self.verdict(label, None)
+
+    def find(self, label: PackLabel, handover: str | None) -> GivenItem | None:
+        """Return who has a pack."""
         named = _HANDOVER.fullmatch(handover or "")
         if label.serial or not named:
             return self._trade.recipients.with_serial(label)

@@ -47,9 +47,10 @@ const withUnverified = (found) => (found.may_give_unverified ? { ...found, may_g
 const tillOf = ({ me, names }, draw, noticesChanged) => new Till({
   draw,
   noticesChanged,
-  async ask({ text, sure, handover }) {
-    const found = await get(me, '/v1/counter/scan', { text, handover, sure: sure ? null : 'false' });
+  async ask({ text, sure, handover, whose }) {
+    const found = await get(me, '/v1/counter/scan', { text, handover, whose, sure: sure ? null : 'false' });
     if (found.given_by) await names.look([found.given_by]);
+    if (found.patient) await names.lookPatients([found.patient]);
     return withUnverified(found);
   },
   change: (act, pack) => post(me, `/v1/counter/${act}`, pack).then(withUnverified),

@@ -28,4 +28,8 @@ export const someOf = (serials) => [...serials.slice(0, SERIALS_SHOWN_MAX), ...(
  * What went wrong, without the codes and commands that the node has for operators.
  * @param {any} error
  */
-export const why = (error) => (hasWords(`trouble.${error.code}`) ? troubleWords(error) : words('goods.failed'));
+export function why(error) {
+  const ofField = `goods.${error.code}.${error.facts?.field}`;
+  if (hasWords(ofField)) return words(ofField);
+  return hasWords(`trouble.${error.code}`) ? troubleWords(error) : words('goods.failed');
+}

@@ -49,7 +49,8 @@ function question({ entry }, title, content) {
  * @param {string} look
  */
 function confirmation({ here, patient, entry, onChanged }, change, label, look = 'main') {
-  const send = trying(async () => {
+  const send = trying(async (button) => {
+    if (button.closest('dialog').querySelector('input')?.reportValidity() === false) return;
     await post(here.me, '/v1/counter/implants/corrections', { patient, entry: entry.entry, ...change() });
     closeDialogs();
     await onChanged();
@@ -117,7 +118,7 @@ function askIfNotUsed(subject) {
 function askIfRemoved(subject) {
   const now = new Date();
   const today = new Date(now.getTime() - now.getTimezoneOffset() * 60_000).toISOString().slice(0, 10);
-  const day = h('input', { type: 'date', id: 'removed-on', value: today, max: today, required: true });
+  const day = h('input', { type: 'date', id: 'removed-on', value: today, min: '1950-01-01', max: today, required: true });
   question(subject, 'implant.removed.title', html`
     ${whose(subject)}
     <label class="field">${words('implant.removed.on')}${day}</label>

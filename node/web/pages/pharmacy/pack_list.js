@@ -4,6 +4,7 @@
 // have got a part of it. A row's `recipient` is undefined until it is given out, and null if no patient was chosen.
 import { words } from '../../words/words.js';
 import { html, omitted } from '../template.js';
+import { focusQuestion, question } from '../view.js';
 import { productName } from './goods.js';
 import { isReady, isWaiting, maySplit } from './till.js';
 import { sentenceOf } from './verdict.js';
@@ -37,28 +38,52 @@ const button = (name, act) => html`<button class=${name} @click=${act}>${words(`
 
 /**
  * @param {Here} here
+ * @param {Row} row
+ */
+const recipientOf = ({ names }, { recipient, ward }) => (recipient ? names.patient(recipient) : ward ?? words('counter.toNobody'));
+
+/**
+ * @param {Here} here
+ * @param {Till} till
+ * @param {Row} row
+ * @param {import('./till.js').Asked} asked
+ */
+function questionOf(here, till, row, { act, patient }) {
+  const { product, gtin, serial, lot } = row.found;
+  const who = patient ? here.names.patient(patient) : recipientOf(here, row);
+  const places = { who, pack: `${product?.name ?? gtin} (${serial ?? words('goods.ofLot', { lot })})` };
+  const acts = { undo: () => till.undo(row), returned: () => till.takeBack(row), undoPart: () => till.undoPart(row, patient ?? '') };
+  return question('pack', words(`counter.${act}Ask`, places), words(`counter.${act}Sure`), acts[act], () => till.askFirst(row));
+}
+
+/**
+ * @param {Here} here
  * @param {Till} till
  * @param {Row} row
  */
 function line(here, till, row) {
-  const { found, isBusy } = row;
+  const { found, isBusy, asked } = row;
+  /** @type {(act: import('./till.js').Asked['act'], patient?: string | null) => unknown} */
+  const asking = (act, patient) => (isBusy || asked ? omitted : button(act, () => till.askFirst(row, { act, patient }).then(() => focusQuestion('pack'))));
   return html`
     <li class=${isBusy ? '' : found.colour}>
       <div>
         ${productName(found)}
         <small><b>${found.serial ?? words('goods.ofLot', { lot: found.lot })}</b> ${statusOf(here, row)}</small>
         ${'may_give_unverified' in found ? html`<small>${words('counter.unverified')}</small>` : omitted}
-        ${row.recipient === undefined ? omitted : html`<small class="recipient">${row.recipient ? here.names.patient(row.recipient) : row.ward ?? words('counter.toNobody')}</small>`}
+        ${row.recipient === undefined ? omitted : html`<small class="recipient">${recipientOf(here, row)}</small>`}
         ${(row.partsFor ?? []).map((patient) => html`<small class="given-part">${words('counter.partFor', { who: here.names.patient(patient) })} ${
-    isBusy ? omitted : button('undoPart', () => till.undoPart(row, patient))}</small>`)}
+    asking('undoPart', patient)}</small>`)}
       </div>
       <span class="row">
         ${isWaiting(row) ? [
     button(found.may_give ? 'give' : 'unchecked', () => till.give([row], !found.may_give)),
     button('back', () => till.putBack([row]))] : omitted}
         ${till.patient && maySplit(row) ? button('givePart', () => till.givePart(row)) : omitted}
-        ${!isBusy && found.may_undo ? button('undo', () => till.undo(row)) : omitted}
+        ${till.patient && found.may_undo_part && !row.partsFor?.includes(till.patient) ? asking('undoPart', till.patient) : omitted}
+        ${found.may_undo ? [asking('returned'), asking('undo')] : omitted}
       </span>
+      ${asked ? questionOf(here, till, row, asked) : omitted}
     </li>`;
 }
 

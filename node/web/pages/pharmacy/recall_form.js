@@ -18,6 +18,7 @@ import { productName } from './goods.js';
  * @property {number} patients
  * @property {number} wards
  * @property {string[]} other_products
+ * @property {boolean} was_entered
  * @typedef {{ notice: object, matches: Matches }} Preview
  */
 
@@ -40,7 +41,7 @@ function matchList(matches) {
   const unused = lots.filter((each) => !each.packs).map((each) => each.lot);
   return html`
     <h2>${productName(matches)}</h2>
-    <p><strong>${words('recallForm.matches', { packs, patients, wards })}</strong></p>
+    <p><strong>${words('recallForm.matches', { packs, patients, wards })} ${words(matches.was_entered ? 'recallForm.wasEntered' : 'recallForm.untold')}</strong></p>
     ${lots.filter((each) => each.packs).map((each) => html`<p>${words('goods.lot')} ${each.lot}: ${words('receiving.packs', { count: each.packs })}</p>`)}
     ${unused.length ? html`<p class="soft">${words('recallForm.unused', { lots: unused.join(', ') })}</p>` : omitted}
     ${others.length ? html`<p>${words('recallForm.others', { products: others.join(', ') })}</p>` : omitted}`;
@@ -92,7 +93,7 @@ export function recallForm({ me }, onEntered) {
           ${reference}
           <div class="row"><button id="count-matches" class=${preview ? '' : 'main'}>${words('recallForm.count')}</button></div>
         </form>
-        <div id="matches" class="stack" role="status">${preview ? html`${matchList(preview.matches)}
+        <div id="matches" class="stack" role="status">${preview ? matchList(preview.matches) : omitted}${preview && !preview.matches.was_entered ? html`
           <div class="row"><button id="confirm-recall" class="main" @click=${enter}>${
     words(preview.matches.patients ? 'recallForm.enterAndTell' : 'recallForm.enter', { count: preview.matches.patients })}</button></div>` : omitted}</div>
       </details>`;

@@ -2,8 +2,9 @@
 //
 // A `Recall` is about one lot. An `EnteredRecall` is a published one that staff have typed in (recall_form.js). Only
 // that has `lots`. Its `byLot` are the recalls whose `entered_as` names it. Level 1 is the most serious class.
-// A task's `kind` is 'shelf', 'patient', 'unnamed' (packs whose patient cannot be named), or else that of a ward. The
-// patients in `possibly` may be unaffected, and those in `returned` have brought their packs back.
+// A task's `kind` is 'shelf', 'patient', 'callback' (contacted by mistake), 'unnamed' (packs whose patient cannot be
+// named), or 'ward'. The patients in `possibly` may be unaffected, and those in `returned` have brought their packs back.
+import { mrnValue } from '../../js/mrn.js';
 import { post } from '../../js/node.js';
 import { time, words } from '../../words/words.js';
 import { contactLinks } from '../contacts.js';
@@ -17,8 +18,9 @@ import { recallForm } from './recall_form.js';
  * @typedef {import('./goods.js').Here} Here
  * @typedef {import('./notices.js').Notices} Notices
  * @typedef {import('./frame.js').Feed<Notices>} Feed
+ * @typedef {{ serial: string | null, given: string, given_by: string | null, is_implant?: boolean }} Pack
  * @typedef {{ task: string, kind: string, who: string | null, done: string | null, done_by: string | null,
- *   packs?: { serial: string | null, given: string, given_by: string | null }[], contacts?: import('../contacts.js').Contact[] }} Task
+ *   packs?: Pack[], contacts?: import('../contacts.js').Contact[] }} Task
  * @typedef {object} Recall
  * @property {string} gtin
  * @property {import('./goods.js').Product | null} product
@@ -81,13 +83,21 @@ function taskText({ names }, recall, { kind, who, done, contacts = [] }) {
       <small>${shelf.length ? words('recalls.serials', { serials }) : words('recalls.wholeLot')}</small>`;
   }
   if (kind === 'unnamed') return html`<b>${words('recalls.unnamed', { count: recall.unnamed })}</b><small>${words('recalls.unnamedWhy')}</small>`;
-  if (kind === 'patient') {
-    return html`<b>${words('recalls.tell')} ${names.patient(who)}</b>
+  if (['patient', 'callback'].includes(kind)) {
+    const { number: mrn } = names.nameOnFile(who);
+    return html`<b>${words('recalls.tell')} ${names.patient(who)}</b>${mrn ? ` · ${words('implant.mrn', { mrn: mrnValue(mrn) })}` : ''}
+      ${kind === 'callback' ? html`<p>${words('recalls.callback')}</p>` : omitted}
       ${done ? omitted : html`<p class="contacts">${contacts.length ? contactLinks(contacts) : words('recalls.noPhone')}</p>`}
       ${recall.returned?.includes(who ?? '') ? html`<small>${words('recalls.returned')}</small>` : omitted}
       ${recall.possibly.includes(who ?? '') ? html`<small>${words('recalls.possibly')}</small>` : omitted}`;
   }
   return html`<b>${words(who === OWN_WARD ? 'recalls.withoutCode' : 'recalls.ward', { ward: who })}</b>`;
+}
+
+/** @type {(here: Here, pack: Pack) => string} */
+function packWords({ names }, { given, given_by: by, is_implant: isImplant }) {
+  if (isImplant) return words('recalls.implanted', { when: time(given) });
+  return words(by ? 'counter.givenBy' : 'counter.given-here', { who: by && names.person(by).name, when: time(given) });
 }
 
 /**
@@ -104,8 +114,7 @@ function taskLine(here, feed, recall, task) {
     <li class="${task.kind} ${done ? 'done' : ''}">
       <div>${taskText(here, recall, task)}
         ${'entered_as' in recall ? html`<small>${words('goods.lot')} ${recall.lot}</small>` : omitted}
-        ${task.packs?.map(({ serial, given, given_by: pharmacist }) => html`<small class="pack">${serial} ${
-    words(pharmacist ? 'counter.givenBy' : 'counter.given-here', { who: pharmacist && here.names.person(pharmacist).name, when: time(given) })}</small>`)}
+        ${task.packs?.map((pack) => html`<small class="pack">${pack.serial} ${packWords(here, pack)}</small>`)}
         ${done ? html`<small class="by">${words(by === here.me.did ? 'recalls.doneByYou' : 'recalls.doneBy', { when: time(done), who })}</small>` : omitted}
       </div>
       <button class=${done ? 'plain' : ''} @click=${mark}>${words(done ? 'recalls.reopen' : 'recalls.markDone')}</button>
@@ -162,7 +171,7 @@ export async function show(here) {
   const keyOf = (/** @type {Recall | EnteredRecall} */ each) => ('lots' in each ? each.recall : `${each.gtin} ${each.lot}`);
   /** @param {Notices} notices */
   async function lookNames({ recalls, entered = [] }) {
-    const patients = recalls.flatMap((each) => [...each.patients, ...each.returned ?? []]).filter((did) => !asked.has(did));
+    const patients = recalls.flatMap(({ tasks }) => tasks.flatMap(({ kind, who }) => (kind === 'ward' ? [] : who ?? []))).filter((did) => !asked.has(did));
     const staff = [...recalls, ...entered].flatMap(({ tasks }) => tasks.flatMap(({ done_by: by, packs = [] }) => [by, ...packs.map((each) => each.given_by)].flatMap((did) => did ?? [])));
     staff.push(...entered.flatMap((each) => each.entered_by ?? []));
     lacksNames = await Promise.all([here.names.lookPatients(patients), here.names.look(staff)]).then(([silent]) => silent.length > 0, () => true);

@@ -6,10 +6,11 @@
 // * `isBusy`: a request about it is under way.
 // * `isUnsure`: a request failed, and nobody can tell whether the node has booked the pack.
 // * `may_give_unchecked`: the pack would be genuine, but the node is cut off and may have missed a recall.
-// * `handover`: the node's id for a dispensing. With it, a pack without a serial number can be found again.
+// * `handover`: the node's id for a dispensing. An undo names it. With it, a pack without a serial number is found again.
+// * `asked`: the act that waits for a confirmation. `undo` corrects a mistake, and `returned` keeps her in recalls.
 
 /**
- * @typedef {{ text: string, sure: boolean, handover?: string }} Code
+ * @typedef {{ text: string, sure: boolean, handover?: string, whose?: boolean }} Code
  * @typedef {object} Verdict the answer of `GET /v1/counter/scan`
  * @property {string} answer
  * @property {string} colour
@@ -30,8 +31,12 @@
  * @property {boolean} [unconfirmed]
  * @property {boolean} [is_implant]
  * @property {number} [parts] how many parts of it patients have got
+ * @property {boolean} [may_undo_part]
+ * @property {string} [patient] with `ward`, who has the pack, if the code asks `whose` it is
+ * @property {string} [ward]
  * @property {string | null} [fault]
- * @typedef {{ code: Code, found: Verdict, isInHand?: boolean, isBusy?: boolean, isUnsure?: boolean, recipient?: string | null, ward?: string, scannedMs?: number, partsFor?: string[] }} Row
+ * @typedef {{ act: 'undo' | 'returned' | 'undoPart', patient?: string | null }} Asked
+ * @typedef {{ code: Code, found: Verdict, isInHand?: boolean, isBusy?: boolean, isUnsure?: boolean, recipient?: string | null, ward?: string, scannedMs?: number, partsFor?: string[], asked?: Asked }} Row
  * @typedef {object} Display
  * @property {string} colour
  * @property {string} [sentence] the key of its words; without it or an `error`, it is the verdict on `found`
@@ -164,6 +169,7 @@ export class Till {
       const before = row.found;
       const found = await this.#link.ask(row.code);
       if (row.isBusy || row.found !== before || !found.gtin) return;
+      if (found.handover !== before.handover) Object.assign(row, { recipient: undefined, asked: undefined });
       row.found = found;
       // The pharmacist was told to check it later, and may have put it aside.
       if (found.may_give && !before.may_give) row.isInHand = false;
@@ -210,8 +216,34 @@ export class Till {
    */
   async undoPart(row, patient) {
     if (!(await this.#change(row, 'undo', { patient, part: true }))) return;
-    row.partsFor?.splice(row.partsFor.lastIndexOf(patient), 1);
+    if (row.partsFor?.includes(patient)) row.partsFor.splice(row.partsFor.lastIndexOf(patient), 1);
     this.#tellOf(row, row.found.colour === 'red' ? {} : { colour: '', sentence: 'counter.partUndone' });
+    this.#link.noticesChanged();
+  }
+
+  /**
+   * Ask before a dispensing ends, or stop asking. After a reload or another scan, only the node knows who has the pack.
+   * @param {Row} row
+   * @param {Asked} [asked]
+   */
+  async askFirst(row, asked) {
+    if (asked && asked.act !== 'undoPart' && row.recipient === undefined) {
+      const found = await this.#link.ask({ ...row.code, whose: true }).catch((error) => this.tell({ colour: 'amber', error }));
+      if (!found) return;
+      if (!found.may_undo) {
+        this.#tellOf(Object.assign(row, { found }));
+        return;
+      }
+      Object.assign(row, { found, recipient: found.patient ?? null, ward: found.ward });
+    }
+    for (const each of this.rows) each.asked = each === row ? asked : undefined;
+    this.#link.draw();
+  }
+
+  /** @param {Row} row */
+  async takeBack(row) {
+    if (!(await this.#change(row, 'take-back'))) return;
+    this.#tellOf(row, { colour: 'amber', sentence: 'counter.takenBack' });
     this.#link.noticesChanged();
   }
 
@@ -295,7 +327,7 @@ export class Till {
    */
   async #change(row, act, more = {}) {
     const { gtin, serial, lot, expiry, handover, answer } = row.found;
-    row.isBusy = true;
+    Object.assign(row, { isBusy: true, asked: undefined });
     this.#link.draw();
     try {
       row.found = await this.#link.change(act, { gtin, serial, lot, expiry, handover, ...more });
@@ -305,6 +337,7 @@ export class Till {
     } catch (/** @type {any} */ error) {
       const found = await this.#link.ask(row.code).catch(() => null);
       Object.assign(row, { isBusy: false, found: found?.gtin ? found : row.found });
+      if (row.found.handover !== handover) row.recipient = undefined;
       // An error with one of these codes is a refusal, so nothing was booked. After any other, that is unknown.
       if (isOnlyLot(row) && act === 'give' && !/^(product|request)\./.test(error.code ?? '')) {
         // No scan can show whether the node has booked this pack, and a second try could book another.

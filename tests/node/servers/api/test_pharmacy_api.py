@@ -37,6 +37,7 @@ PAULA, OLGA, SAM, BEN, PIA = (Actor(name) for name in ("paula", "olga", "sam", "
 SERIALS = ["0001", "0002", "0003"]
 SCREW = {"gtin": GTIN, "lot": "S-9"}
 SCREWS_CODE = f"(01){GTIN}(10)S-9"
+NON_MEMBERS_GTIN = "09506000134352"
 FOR_PIA = {"patient": encode_did(PIA.key)}
 
 
@@ -284,6 +285,105 @@ def test_a_device_that_was_implanted_during_an_outage_leaves_the_stock_after_it(
         assert unusable.given == format_time_s(implanted_s)
 
     at_the_counter(tmp_path, work, 3)
+
+
+def test_devices_without_serial_numbers_that_were_implanted_during_an_outage_leave_the_stock(tmp_path: Path) -> None:
+    async def work(pharmacy: Pharmacy) -> None:
+        trade = pharmacy.services.supply_chain
+        await pharmacy.traders.commission(placeholder_serials(5), "S-9")
+        await pharmacy.traders.deliver("north", "west", await pharmacy.screws("north", 3), [])
+        pharmacy.is_connected = False
+        for _ in range(2):
+            await pharmacy.post("implants", **SCREW, **FOR_PIA, past=True)
+        assert (await pharmacy.post("give", **SCREW, unchecked=True))["answer"] == "given-here"
+        assert (await pharmacy.post("give", **SCREW, unchecked=True))["code"] == "product.not_usable"
+
+        pharmacy.is_connected = True
+        for worker in trade.workers:
+            worker.rescan()
+        await until(lambda: [each.lot for each in trade.inventory.held().lots] == [LOT])
+        await pharmacy.post("implants", **SCREW, **FOR_PIA, past=True)
+
+        assert [bool(each.commitment) for each in trade.recipients.implants_of(PIA.key)].count(True) == 2
+        assert len(trade.recipients.implants_of(PIA.key)) == 3, "one that no stock has is recorded all the same"
+
+    at_the_counter(tmp_path, work)
+
+
+@pytest.mark.parametrize("kind", ["serial", "lot", "unverified", "unchecked"])
+@pytest.mark.parametrize(("act", "task_after"), [("take-back", "patient"), ("undo", "callback")])
+def test_a_returned_pack_keeps_its_patient_in_the_recall_and_after_a_mistake_she_is_called_back(
+    tmp_path: Path, kind: str, act: str, task_after: str
+) -> None:
+    async def work(pharmacy: Pharmacy) -> None:
+        pack = {"gtin": GTIN, "lot": LOT, "serial": "0001"}
+        if kind == "lot":
+            await pharmacy.traders.commission(placeholder_serials(1), "S-9")
+            await pharmacy.traders.deliver("north", "west", await pharmacy.screws("north", 1), [])
+            pack = SCREW
+        pack = pack | {"gtin": NON_MEMBERS_GTIN} if kind == "unverified" else pack
+        pharmacy.is_connected = kind != "unchecked"
+        given = await pharmacy.post("give", **pack, **FOR_PIA, unchecked=True, unverified=True)
+        if kind == "unverified":
+            await pharmacy.post("recalls", gtin=pack["gtin"], lots=[LOT], level=1, reference="17")
+        else:
+            await pharmacy.traders.houses["north"].dispensing.recall(GTIN, pack["lot"], [], 1)
+
+        async def her_tasks() -> list[dict]:
+            recalls = (await pharmacy.notices())["recalls"]
+            return [task for each in recalls for task in each["tasks"] if task["who"] == FOR_PIA["patient"]]
+
+        (task,) = await her_tasks()
+        await pharmacy.post("tasks", task=task["task"], done=True)
+        code = f"(01){pack['gtin']}(10){pack['lot']}" + ("" if kind == "lot" else "(21)0001")
+        scan = {"text": code, "handover": given["handover"]}
+        assert "patient" not in await pharmacy.ask("scan", **scan)
+        assert (await pharmacy.ask("scan", **scan, whose=True))["patient"] == FOR_PIA["patient"]
+
+        assert not (await pharmacy.post(act, **pack, handover=given["handover"]))["may_undo"]
+
+        # The register never had a pack that was undone before its report.
+        expected = [] if (kind, act) == ("unchecked", "undo") else [(task_after, act == "take-back")]
+        assert [(each["kind"], bool(each["done"])) for each in await her_tasks()] == expected
+        assert (await pharmacy.post(act, **pack, handover=given["handover"]))["code"] == "product.not_dispensed"
+
+    at_the_counter(tmp_path, work)
+
+
+@pytest.mark.parametrize("gtin", [GTIN, NON_MEMBERS_GTIN])
+def test_an_undo_of_an_earlier_dispensing_leaves_the_next_patients_pack(tmp_path: Path, gtin: str) -> None:
+    async def work(pharmacy: Pharmacy) -> None:
+        pack = {"gtin": gtin, "lot": LOT, "serial": "0001"}
+        first = await pharmacy.post("give", **pack, unverified=True)
+        await pharmacy.post("undo", **pack, handover=first["handover"])
+        pharmacy.traders.chain.time_ms += 2000
+        await pharmacy.post("give", **pack, **FOR_PIA, unverified=True)
+
+        for act in ("undo", "take-back"):
+            assert (await pharmacy.post(act, **pack, handover=first["handover"]))["code"] == "product.entry_changed"
+
+        assert not (await pharmacy.post("undo", **pack))["may_undo"], "a request without a handover works"
+
+    at_the_counter(tmp_path, work)
+
+
+def test_a_repeated_request_books_one_pack_one_part_and_one_implant(tmp_path: Path) -> None:
+    async def work(pharmacy: Pharmacy) -> None:
+        await pharmacy.traders.commission(placeholder_serials(6), "S-9")
+        await pharmacy.traders.deliver("north", "west", await pharmacy.screws("north", 6), [])
+
+        for key, (route, more) in enumerate([("give", {}), ("give", {"part": True}), ("implants", {})]):
+            request = {"json": SCREW | FOR_PIA | more, "headers": {"Idempotency-Key": str(key)}}
+            first, repeat = [await pharmacy.client.post(f"/v1/counter/{route}", **request) for _ in range(2)]
+            assert (first.status_code, first.text) == (200, repeat.text)
+
+        assert (await pharmacy.ask("scan", text=SCREWS_CODE))["may_undo_part"]
+        await pharmacy.traders.houses["north"].dispensing.recall(GTIN, "S-9", [], 1)
+        (recall,) = (await pharmacy.notices())["recalls"]
+        got = sorted(each["is_implant"] for each in recall["tasks"][1]["packs"])
+        assert (recall["recalled_packs"], got) == (4, [False, False, True])
+
+    at_the_counter(tmp_path, work)
 
 
 def test_a_recall_of_single_packs_has_its_most_serious_class(tmp_path: Path) -> None:
