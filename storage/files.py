@@ -9,6 +9,7 @@
 | ``votes-<key>.log`` | the vote log of a node key (``storage.vote_log``) |
 | ``votes-<key>.lost`` | the vote log of this key was lost |
 | ``accepted.log`` | the transactions that were accepted here and are not committed yet (``storage.accepted_log``) |
+| ``standstill.log`` | for how long block time has stood still, if it was ahead lately (``node.ledger.clock``) |
 | ``arriving`` | a state snapshot that is being fetched (``storage.snapshot``), not yet a ledger |
 | ``quarantine/<name>/`` | a damaged ledger, unchanged; ``why``; and the name of its vote log, ``votes`` |
 
@@ -90,6 +91,11 @@ def _lost_marker(data: Path, node_key: bytes) -> Path:
 def pending_transactions_file(ledger: Path) -> Path:
     """Return the path of the log of accepted transactions. It stays when the ledger is replaced."""
     return ledger.with_name("accepted.log")
+
+
+def standstill_file(ledger: Path) -> Path:
+    """Return the path of the count of the time for which block time has stood still."""
+    return ledger.with_name("standstill.log")
 
 
 def incoming_snapshot_folder(ledger: Path) -> Path:

@@ -21,8 +21,8 @@ it until the ledger has decided. ``freshness`` remembers that the node may be be
 ``restrictions`` confirms its lists. ``dropped_restrictions`` finds those that a reopening of the ledger has lost.
 
 ``lookup`` resolves patients and ids, ``names`` other printed names, ``code_names`` printed codes, and ``times`` the
-node's times. ``program`` runs a command for work that needs the node's packages. Whatever fails raises one of
-``errors``. Notes and progress go to the caller's ``feedback``.
+node's times. ``ledger_time`` knows the time to sign for. ``program`` runs a command for work that needs the node's
+packages. Whatever fails raises one of ``errors``. Notes and progress go to the caller's ``feedback``.
 
 Auditors copy ``trail_lines.py``, so it imports nothing of ours. ``cli`` and ``scripts`` have links to it.
 """

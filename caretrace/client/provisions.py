@@ -32,6 +32,7 @@ from caretrace.answers.consent import LabelKeeper, LabelTag, SealedLabelRule
 from caretrace.client.code_names import choose_only, code_named, member_named
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import from_hex
+from caretrace.client.ledger_time import end_on_ledger
 from caretrace.client.lookup import find_signing_key_for_patient, resolve_id_prefix
 from caretrace.client.names import UnknownNameError, find_grantee, find_member, find_record, list_member_names
 from caretrace.client.session import Session
@@ -95,7 +96,7 @@ def build_provision(
     categories = tuple(parse_category(code, version) for code in options.categories)
     draft = Provision(
         effect=effect,
-        period=Period(options.from_s, options.until_s),
+        period=Period(options.from_s, options.until_s and end_on_ledger(session, options.until_s)),
         **_actors([resolve_actor_name(session, name) for name in options.to]),
         actions=tuple(dict.fromkeys(options.actions)),
         purposes=tuple(map(parse_purpose, options.purposes)),

@@ -71,6 +71,7 @@ class NodeStatus(msgspec.Struct, kw_only=True):
     zone: str = ""
     lost_periods: list[LostPeriod] = []
     had_quorum: bool = True
+    block_s: int = 0
 
 
 class _Sponsor(msgspec.Struct):
@@ -104,6 +105,8 @@ class Session:
         self.passphrases = passphrases
         self.feedback = feedback
         self.started_s = int(time.time())
+        self.proved_block_s: int | None = None
+        """The time of the newest block, once ``ledger_time`` has had it proved."""
         self.asker = ""
         """The key that signs requests over the network, unless the address names one."""
         self.signs_offline = False
@@ -262,6 +265,7 @@ class Session:
             zone=found.zone or "",
             lost_periods=found.lost_periods or [],
             had_quorum=not found.no_quorum,
+            block_s=found.time_ms // 1000,
         )
 
     def _ask_sponsor(self, did: str) -> _Sponsor:

@@ -8,7 +8,7 @@ import pytest
 
 from caretrace.client.http import Json
 from caretrace.protocol.consent import Grant
-from tests.support.jumping_clock import clocked_network, needs_compiler, set_clock
+from tests.support.jumping_clock import clocked_network, needs_compiler, set_all_clocks
 from tests.support.raw_transactions import caller, ordered, provision
 from tests.support.running_network import RunningNetwork, until
 
@@ -36,8 +36,7 @@ def test_blocks_that_are_old_are_given_up_at_one_hospital_and_stand_at_the_other
     genesis = str(network.folder / "genesis.json")
     network.ask("receipt", "get", old["transaction"], "--out", receipt, "--node", "south")
     nothing = network.ask("ledger", "prune", "--node", "south")
-    for name in network.names:
-        set_clock(network, name, MONTH_S)
+    set_all_clocks(network, MONTH_S)
     late = caller(network, "pia", "north").call("consent.grant", Grant(provision(), None), lifetime_s=MONTH_S + 3600)
     ordered(network, "north", late)
     until(network.is_level)

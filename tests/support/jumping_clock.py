@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from caretrace.client.errors import CareTraceError
 from tests.support.required_programs import MISSING
 from tests.support.running_network import RunningNetwork, running_network, until
 
@@ -51,9 +52,23 @@ def set_clock(network: RunningNetwork, name: str, offset_s: int) -> None:
         file.write(offset_s.to_bytes(8, sys.byteorder, signed=True))
 
 
+def set_all_clocks(network: RunningNetwork, offset_s: int) -> None:
+    """Set the clocks of all nodes, and wait until none of them goes by what the others showed before."""
+    for name in network.names:
+        set_clock(network, name, offset_s)
+    until(lambda: not any("clock_wrong" in conditions_of(network, name) for name in network.names))
+
+
+def conditions_of(network: RunningNetwork, name: str) -> set[str]:
+    """The codes of a node's conditions. One that does not answer has heard no clock."""
+    try:
+        return {each["code"] for each in network.status(name).get("conditions", ())}
+    except CareTraceError:
+        return set()
+
+
 def let_pass(network: RunningNetwork, seconds: int) -> None:
     """Set all clocks forward: those of the nodes, and that of whoever types commands."""
     (network.folder.parent / "clock-offset").write_bytes(seconds.to_bytes(8, sys.byteorder))
-    for name in network.names:
-        set_clock(network, name, seconds)
+    set_all_clocks(network, seconds)
     until(lambda: all(map(network.is_ready, network.names)))

@@ -8,6 +8,7 @@ import trio
 from caretrace.protocol.codec import Value
 from caretrace.protocol.declaring import DECLARED, StateReader
 from node.hospital.member.custodian import CommitFeed, Custodian, Peers
+from node.ledger.clock import NodeClock
 from node.ledger.execution.includable import Submit, TransactionRejection
 from storage.ledger import Ledger
 
@@ -19,7 +20,6 @@ class MemberContext:
     """The components of a node that its features share.
 
     Attributes:
-        wall_ms: returns this machine's time in milliseconds since 1970.
         is_current: tells whether the ledger has reached the other members since the start, and is not behind now.
     """
 
@@ -28,7 +28,7 @@ class MemberContext:
     commits: CommitFeed
     submit: Submit
     peers: Peers
-    wall_ms: Callable[[], int]
+    clock: NodeClock
     is_current: Callable[[], bool]
 
     @property
@@ -41,9 +41,17 @@ class MemberContext:
         """The state after the newest block."""
         return self.ledger.state
 
+    def wall_ms(self) -> int:
+        """Return the real time, for what is not on the ledger."""
+        return self.clock.wall_ms()
+
+    def now_ms(self) -> int:
+        """Return the time by which the ledger will judge a transaction."""
+        return self.clock.now_ms()
+
     def now_s(self) -> int:
-        """Return the time of the newest block or of this machine, whichever is later."""
-        return max(self.ledger.head.header.time_ms, self.wall_ms()) // 1000
+        """Return ``now_ms`` in seconds."""
+        return self.now_ms() // 1000
 
     async def send(self, payload: Value, not_after_s: int) -> bytes | TransactionRejection:
         """Sign a payload with the service key, and submit it. Return the transaction's id, or the rejection."""

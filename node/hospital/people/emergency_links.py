@@ -91,7 +91,7 @@ class LinkedChartFinder:
         if (
             entry is None
             or not is_member_or_successor(peer, entry.member, self._context.state)
-            or not emergency_permits_reads(entry, self._context.wall_ms())
+            or not emergency_permits_reads(entry, self._context.clock.now_for(entry.time_ms))
         ):
             return None
         return tuple(await self._known(entry))

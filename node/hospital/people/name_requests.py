@@ -184,7 +184,7 @@ async def is_peers_clinician(context: MemberContext, peer: str, request: NameReq
     # Attack: a member asks in the name of another hospital's practitioner, or of a researcher.
     if not isinstance(person, Practitioner) or not is_member_or_successor(peer, person.member, state):
         return False
-    return is_clinician(person) and not enrolment_refusal_code(person, context.wall_ms() // 1000, state)
+    return is_clinician(person) and not enrolment_refusal_code(person, context.now_s(), state)
 
 
 def distinct_matches(matches: Iterable[MatchedPatient]) -> list[MatchedPatient]:

@@ -47,6 +47,7 @@ class ChartRestrictions(msgspec.Struct, frozen=True, kw_only=True):
         opens_in_emergency: all its freezes let break-glass access through.
         objected_ms: when the patient has opted out.
         frozen_account: the account that has activated it, while that account's own chart is frozen.
+        lapsed: its consents that have ended while block time stood still.
     """
 
     has_freeze: bool = False
@@ -56,6 +57,7 @@ class ChartRestrictions(msgspec.Struct, frozen=True, kw_only=True):
     protection: ProtectionPolicy = "open"
     related_charts: RelatedCharts = RelatedCharts()
     frozen_account: bytes | None = None
+    lapsed: frozenset[bytes] = frozenset()
 
     @property
     def is_confidential(self) -> bool:
@@ -74,7 +76,7 @@ class ReaderRights:
     ) -> None:
         """Without ``restrictions``, decide by the ledger alone, as for another hospital's chart."""
         state = context.state
-        now_ms = context.wall_ms()
+        now_ms = context.now_ms()
         person = PEOPLE.get(state, reader)
         assert isinstance(person, Practitioner), "the caller has checked the practitioner"
         rights_to = partial(PractitionerChartRights, state, reader, person, time_ms=now_ms)

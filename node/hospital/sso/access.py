@@ -335,7 +335,7 @@ class ReadPermitService:
         """Make a repeated request wait for the block of an unanswered disclosure, if another would spend a use."""
         if unanswered:
             rights = PractitionerChartRights(
-                self._ledger.state, user.did, user.person, patient, self._services.wall_ms()
+                self._ledger.state, user.did, user.person, patient, self._services.context.now_ms()
             )
             for key in (key for each in unanswered for key in (each, _of_session(user, each))):
                 if key in self._pending_requests and rights.is_counted(key.record):
@@ -411,7 +411,7 @@ class ReadPermitService:
         self, user: UserWithKeys, wanted: Iterable[_PermitKey], purpose: str, emergency_id: bytes | None
     ) -> dict[bytes, str]:
         records = [each.record for each in wanted]
-        now_ms = self._services.wall_ms()
+        now_ms = self._services.context.now_ms()
         about = (
             purpose if emergency_id is None else EMERGENCY_PURPOSE,
             now_ms,
@@ -524,10 +524,13 @@ class ReadPermitService:
         if pending is None or (wanted.token_id, pending.access) not in self._of_logins:
             return None
         entry = ACCESSES.get(self._with_disclosures, pending.access)
-        now_ms = self._services.wall_ms() + MARGIN_MS
-        if entry is None or permit_refusal_code(self._ledger.state, entry, record, now_ms):
+        if entry is None or self._refusal_of(entry, record, MARGIN_MS):
             return None
         return pending.access, entry
+
+    def _refusal_of(self, permit: AccessEntry, record: RecordEntry, in_ms: int = 0) -> str:
+        now_ms = self._services.context.clock.now_for_block(permit.height)
+        return permit_refusal_code(self._ledger.state, permit, record, now_ms + in_ms)
 
     def _to_permit(self, access: bytes, entry: AccessEntry, record: RecordEntry) -> Permit:
         return Permit(
@@ -573,7 +576,7 @@ class ReadPermitService:
         found = dict[bytes, str | SsoRequestError]()
         of_others = defaultdict[tuple[str, bytes | None, bool], dict[bytes, str]](dict)
         for access, permit in permits.items():
-            if code := permit_refusal_code(self._ledger.state, permit, self._record(permit), self._services.wall_ms()):
+            if code := self._refusal_of(permit, self._record(permit)):
                 found[access] = record_unavailable_error(ReleaseRefusedError(code, "the permit is no longer valid"))
             elif usable := self._of_logins.get((token, access)):
                 found[access] = IdKind.ACCESS.id(usable.access)

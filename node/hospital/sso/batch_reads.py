@@ -129,7 +129,7 @@ class BatchRecordReader:
         Otherwise each would expect to get the last ones, and the patient's trail would be full of refusals.
         """
         treatment = PractitionerChartRights(
-            self._services.ledger.state, user.did, user.person, patient, self._services.wall_ms()
+            self._services.ledger.state, user.did, user.person, patient, self._services.context.now_ms()
         )
         if not any(treatment.is_counted(IdKind.RECORD.parse(each)) for each in records):
             return nullcontext()
@@ -164,7 +164,9 @@ class BatchRecordReader:
         for patient, fresh in kinds.items():
             if (
                 fresh
-                and PractitionerChartRights(state, user.did, user.person, patient, services.wall_ms()).is_under_way
+                and PractitionerChartRights(
+                    state, user.did, user.person, patient, services.context.now_ms()
+                ).is_under_way
             ):
                 await services.chart_gaps.find(patient, SyncCoverageQuery(fresh=tuple(sorted(fresh))))
 

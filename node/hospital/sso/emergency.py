@@ -68,18 +68,20 @@ class BreakGlassService:
     def active_emergencies(self, did: bytes, patient: bytes) -> list[tuple[bytes, EmergencyEntry]]:
         """Return a person's emergencies that now permit reading a patient's records, newest first."""
         state = self._ledger.state
-        now_ms = self._services.wall_ms()
-        ids = [IdKind.CASE.parse(each.case) for each in list_emergencies(state, did, now_ms).cases]
+        clock = self._services.context.clock
+        ids = [IdKind.CASE.parse(each.case) for each in list_emergencies(state, did, clock.now_ms()).cases]
         found = [(case, entry) for case in ids if (entry := CASES.get(state, case)) is not None]
         return [
             (case, entry)
             for case, entry in found
-            if entry.patient == patient and entry.practitioner == did and emergency_permits_reads(entry, now_ms)
+            if entry.patient == patient
+            and entry.practitioner == did
+            and emergency_permits_reads(entry, clock.now_for(entry.time_ms))
         ]
 
     def has_active_emergency(self, did: bytes) -> bool:
         """Tell whether one of a person's newest emergencies now permits reading, for whichever patient."""
-        newest = list_emergencies(self._ledger.state, did, self._services.wall_ms(), limit=_NEWEST_EMERGENCIES)
+        newest = list_emergencies(self._ledger.state, did, self._services.context.now_ms(), limit=_NEWEST_EMERGENCIES)
         return any(each.permits for each in newest.cases)
 
     async def open(self, user: UserWithKeys, request: EmergencyRequest) -> Emergency:
@@ -97,7 +99,7 @@ class BreakGlassService:
             if sent is None or not self._sender.is_pending(sent):
                 for case, entry in self.active_emergencies(user.did, did):
                     # One whose review is already due is not reused.
-                    if self._services.wall_ms() < entry.review_by_ms:
+                    if self._services.context.now_ms() < entry.review_by_ms:
                         return Emergency(case=IdKind.CASE.id(case), until_s=entry.until_ms // 1000)
                 login = await in_thread(self._journal.record_login, user.login, self._services.wall_ms() // 1000)
                 justification = self._encrypt_justification(user, did, request.words)

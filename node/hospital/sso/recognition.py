@@ -113,7 +113,8 @@ class LoginRecogniser:
     def _has_emergency(self, did: bytes) -> bool:
         state = self._services.ledger.state
         emergencies = (CASES.get(state, each.case) for each in OPEN_CASES.get(state, did))
-        return any(each and emergency_permits_reads(each, self._services.wall_ms()) for each in emergencies)
+        now_for = self._services.context.clock.now_for
+        return any(each and emergency_permits_reads(each, now_for(each.time_ms)) for each in emergencies)
 
     def _inputs(self) -> Hashable:
         return self._links.can_link, self._accounts.mappings

@@ -302,7 +302,7 @@ class UserTransactionSender:
         if fails_without_quorum(method) and (refusal := refusal_without_quorum(self._services.runtime)):
             raise refusal
         custodian = self._services.custodian
-        until_s = self._services.wall_ms() // 1000 + TRANSACTION_LIFETIME_S
+        until_s = self._services.context.now_s() + TRANSACTION_LIFETIME_S
         signers = list(map(public_key_of, seeds))
         payer = payer_for(custodian, signers, self._services.ledger.state)
         about = (custodian.chain_id, random(NONCE_BYTES), until_s, payer, signers)
@@ -338,7 +338,7 @@ class UserTransactionSender:
 
     def is_pending(self, sent: SentTransaction) -> bool:
         """Tell whether a transaction is in no block yet, and a block may still include it."""
-        if sent.until_s < self._services.wall_ms() // 1000:
+        if sent.until_s < self._services.context.now_s():
             return False
         return not self._services.ledger.contains(sent.tx_id) and not self._services.commits.why_dropped(sent.tx_id)
 
@@ -539,7 +539,7 @@ class UserEnrolmentService:
         """
         state = self._services.ledger.state
         person = PEOPLE.get(state, did)
-        now_s = self._services.wall_ms() // 1000
+        now_s = self._services.context.now_s()
         if not isinstance(person, Practitioner):
             return None
         code = enrolment_refusal_code(person, now_s, state)
@@ -556,8 +556,9 @@ class UserEnrolmentService:
         return person if is_good else None
 
     async def _enrol(self, keys: StaffSecretKeys, role: str) -> None:
-        now_s = self._services.wall_ms() // 1000
-        payload = EnrolWithKeeper(keys.sealing_key, role, now_s - CLOCK_S, now_s + ENROLLED_S, kept_by_member=True)
+        context = self._services.context
+        period = context.wall_ms() // 1000 - CLOCK_S, context.now_s() + ENROLLED_S
+        payload = EnrolWithKeeper(keys.sealing_key, role, *period, kept_by_member=True)
         require_accepted(await self._sender.commit(payload, [keys.signing, self._services.custodian.service_seed]))
 
     @asynccontextmanager

@@ -211,7 +211,7 @@ class TransactionSubmitter:
             and body.chain_id == custodian.chain_id
             and len(body.signers) >= 2
             and body.signers[-1] == custodian.service_key
-            and body.not_after_s <= self._context.wall_ms() // 1000 + LIFETIME_S_MAX
+            and body.not_after_s <= self._context.now_s() + LIFETIME_S_MAX
         )
 
     @HAND_IN_SERVICE.handler

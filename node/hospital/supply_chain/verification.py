@@ -61,8 +61,6 @@ from storage.ledger import Ledger
 # node that follows the network, and if the pack is here. Bad news may be old or guessed: a recall never ends.
 
 
-CLOCK_BEHIND_S_MAX = 120
-
 Reading = Literal["exact", "guessed", "unclear", "other", "none"]
 """How certain the text of the code is.
 
@@ -105,8 +103,8 @@ class PackVerificationFacts:
 
     @property
     def is_fresh(self) -> bool:
-        """Whether this node knows what the network knows. A clock that is behind the last block proves nothing."""
-        return self.is_connected and -CLOCK_BEHIND_S_MAX <= self.now_s - self.block_s <= self.block_age_s_max
+        """Whether this node knows what the network knows."""
+        return self.is_connected and self.now_s - self.block_s <= self.block_age_s_max
 
     @property
     def latest_s(self) -> int:

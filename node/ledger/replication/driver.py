@@ -40,6 +40,7 @@ from consensus.engine import (
 )
 from consensus.pbft.replica import PbftReplica
 from consensus.raft.replica import RaftReplica
+from node.ledger.clock import NodeClock
 from node.ledger.contracts.protocol import header_stops_older_releases, header_version
 from node.ledger.contracts.rule import record_count_of
 from node.ledger.execution.includable import BlockInvalidError, select_transactions
@@ -87,12 +88,12 @@ class BlockProposer:
     are taken beyond that.
     """
 
-    def __init__(self, name: str, chain: Blockchain, mempool: Mempool, wall_ms: Callable[[], int]) -> None:
-        """Draft for the member ``name``. Blocks get their time from the clock ``wall_ms``."""
+    def __init__(self, name: str, chain: Blockchain, mempool: Mempool, clock: NodeClock) -> None:
+        """Draft for the member ``name``. Blocks get the time of the machine."""
         self._name = name
         self._chain = chain
         self._mempool = mempool
-        self._wall_ms = wall_ms
+        self._clock = clock
         self._wanted: DraftBlock | None = None
         self.last_commit_ms = 0
         self._quiet_since_ms: int | None = None
@@ -142,9 +143,11 @@ class BlockProposer:
         time since the last commit. It does not use block times, because with a clock that is ahead, all blocks would
         seem late.
         """
-        if self._quiet_since_ms is None:
+        # While the ledger is ahead, no empty block is valid.
+        ahead_ms = self._clock.ledger_ahead_ms
+        if self._quiet_since_ms is None or ahead_ms:
             self._quiet_since_ms = now_ms
-        return self._quiet_since_ms + self._chain.genesis.parameters.idle_block_s * 1000 + IDLE_PATIENCE_MS
+        return self._quiet_since_ms + ahead_ms + self._chain.genesis.parameters.idle_block_s * 1000 + IDLE_PATIENCE_MS
 
     def due_ms(self, now_ms: int) -> int | None:
         """Return when to try a draft, on the monotonic clock; None if there is nothing to do."""
@@ -154,7 +157,7 @@ class BlockProposer:
             return now_ms
         if not self._mempool:
             idle_ms = self._chain.head.header.time_ms + self._chain.genesis.parameters.idle_block_s * 1000
-            return now_ms + max(0, idle_ms - self._wall_ms())
+            return now_ms + max(0, idle_ms - self._clock.machine_ms())
         is_full = len(self._mempool) >= self._pace.size
         is_busy = now_ms - self.last_commit_ms < BUSY_MS
         due_ms = self.last_commit_ms + HOLD_MS if is_busy and not is_full else now_ms
@@ -169,7 +172,7 @@ class BlockProposer:
         if wanted is None or wanted.height != head.height + 1:
             return None
         parameters = self._chain.genesis.parameters
-        time_ms = max(head.time_ms + 1, self._wall_ms())
+        time_ms = max(head.time_ms + 1, self._clock.machine_ms())
         is_empty = bool(self._chain.ledger.reopenings) or header_stops_older_releases(
             header_version(self._chain.ledger.state, time_ms)
         )
@@ -178,7 +181,8 @@ class BlockProposer:
         size = self._pace.size
         is_ordinary = self._mempool.is_ordinary
         selection = select_transactions(waiting, self._chain.ledger, self._chain.genesis, time_ms, size, is_ordinary)
-        self._mempool.drop(selection.dropped)
+        if not self._clock.correction_ms:  # A wrong clock proves no expiry.
+            self._mempool.drop(selection.dropped)
         if not selection.included and not is_due and time_ms < head.time_ms + parameters.idle_block_s * 1000:
             # Do not try again at once: transactions that wait for this node's clock would take all time from the votes.
             self._fruitless_until_ms = now_ms + BUSY_MS

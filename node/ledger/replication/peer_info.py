@@ -22,7 +22,6 @@ import logging
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
-from statistics import median_high, median_low
 from typing import Annotated
 
 import msgspec
@@ -32,6 +31,7 @@ from caretrace.keys.private_file import write_private
 from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value, encode
 from caretrace.protocol.members import NodeAddress, SignedAddress, decode_addresses, encode_addresses, sign_address
 from caretrace.protocol.signatures import public_key_of
+from node.ledger.clock import NodeClock
 from node.ledger.network.peers import (
     Peer,
     PeerFaultError,
@@ -52,6 +52,7 @@ PRESENCE_SERVICE = "presence"
 VOTES_LOST_SERVICE = "presence.lost"
 ASK_EVERY_S = 10.0
 ASK_AGAIN_S = 2.0
+ROUND_TRIP_MS_MAX = 2_000  # A slower response says too little about a clock.
 # With more peers than this, only the validators are asked, so that idle connections stay idle.
 PEERS_ASKED_MAX = 32
 
@@ -80,20 +81,19 @@ class PeerVotingAndClockMonitor:
     def __init__(
         self,
         votes: Callable[[], bool],
-        wall_ms: Callable[[], int],
+        clock: NodeClock,
         network: PeerMessaging,
         validators: Callable[[], frozenset[str]],
         has_lost_votes: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Answer with the results of ``votes`` and ``wall_ms``. ``run`` asks the peers; ``validators`` should vote."""
+        """Answer with ``votes`` and the machine's time. ``run`` asks the peers; ``validators`` should vote."""
         self._votes = votes
-        self._wall_ms = wall_ms
+        self._clock = clock
         self._network = network
         self._validators = validators
         self._followers: set[str] = set()
         self._has_lost_votes = has_lost_votes
         self.with_lost_votes: set[str] = set()
-        self._ahead_ms: dict[str, int] = {}
         self._wake = trio.Event()
         network.on_request(PRESENCE_SERVICE, self._answer)
         network.on_request(VOTES_LOST_SERVICE, self._answer_votes_lost)
@@ -104,30 +104,28 @@ class PeerVotingAndClockMonitor:
         """The peers whose last response was that they do not vote."""
         return frozenset(self._followers)
 
-    @property
-    def clock_ahead_ms(self) -> int | None:
-        """How far this machine's clock is ahead of the peers' clocks, as a median; None if nobody has answered."""
-        offsets = self._ahead_ms.values()
-        # The mean of the two middle values would blame this clock for one wrong peer of two.
-        return min(median_low(offsets), median_high(offsets), key=abs) if offsets else None
-
     async def run(self) -> None:
-        """Ask the connected peers regularly, and more often while a validator does not vote, until cancelled."""
+        """Ask the connected peers until cancelled: more often if a validator does not vote, or a clock has jumped."""
         while True:
             self._wake = trio.Event()
             connected = [peer.name for peer in self._network.statuses() if peer.connected]
             if len(connected) > PEERS_ASKED_MAX:
                 connected = sorted(self._validators().intersection(connected))
-            self._ahead_ms = {name: ahead for name, ahead in self._ahead_ms.items() if name in connected}
+            self._clock.keep_only(connected)
             async with trio.open_nursery() as nursery:
                 for name in connected:
                     nursery.start_soon(self._ask, name)
             missed = self._followers.intersection(connected, self._validators())
             with trio.move_on_after(ASK_AGAIN_S if missed else ASK_EVERY_S):
-                await self._wake.wait()
+                while not self._wake.is_set():
+                    with trio.move_on_after(ASK_AGAIN_S):
+                        await self._wake.wait()
+                    # The others' clocks may have jumped too.
+                    if self._clock.correction_ms:
+                        break
 
     async def _ask(self, peer: str) -> None:
-        asked_ms = self._wall_ms()
+        asked_ms = self._clock.steady_ms()
         try:
             response = PRESENCE.decode(await self._network.request(peer, PRESENCE_SERVICE, b"", REQUEST_TIMEOUT_S))
         except PeerRequestError as error:
@@ -137,7 +135,8 @@ class PeerVotingAndClockMonitor:
             self._network.drop(peer, f"sent a malformed presence: {error}")
             return
         # The peer has read its clock about halfway between the request and the response.
-        self._ahead_ms[peer] = (asked_ms + self._wall_ms()) // 2 - response.time_ms
+        if (took_ms := self._clock.steady_ms() - asked_ms) <= ROUND_TRIP_MS_MAX:
+            self._clock.hear(peer, response.time_ms, asked_ms + took_ms // 2)
         if response.votes:
             self._followers.discard(peer)
         else:
@@ -164,7 +163,7 @@ class PeerVotingAndClockMonitor:
         self._wake.set()
 
     async def _answer(self, _peer: str, _payload: bytes) -> bytes:
-        return encode(VotingStatusAndClock(self._votes(), self._wall_ms()))
+        return encode(VotingStatusAndClock(self._votes(), self._clock.machine_ms()))
 
 
 # --- Releases ---------------------------------------------------------------------------------------------------------

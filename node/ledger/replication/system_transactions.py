@@ -50,13 +50,13 @@ class StudyEnrolmentSubmitter:
     portion that is not the study's next one is refused.
     """
 
-    def __init__(self, name: str, chain: Blockchain, sign: Sign, submit: Submit, wall_ms: Callable[[], int]) -> None:
+    def __init__(self, name: str, chain: Blockchain, sign: Sign, submit: Submit, now_ms: Callable[[], int]) -> None:
         """Submit as the member ``name``; ``sign`` signs with its service key."""
         self._name = name
         self._chain = chain
         self._sign = sign
         self._submit = submit
-        self._wall_ms = wall_ms
+        self._now_ms = now_ms
         self._wake = trio.Event()
         self._seen: EnrolmentCursor | None = None
         self._progress_s = 0.0
@@ -107,7 +107,7 @@ class StudyEnrolmentSubmitter:
         await self._submit_portions([EnrolPortion(cursor.study, page) for page in range(submitted, until)])
 
     async def _submit_portions(self, portions: Sequence[EnrolPortion]) -> None:
-        not_after_s = self._wall_ms() // 1000 + LIFETIME_S
+        not_after_s = self._now_ms() // 1000 + LIFETIME_S
         envelopes = [self._sign(not_after_s, "study.enrol", portion)[1] for portion in portions]
         for portion, result in zip(portions, await self._submit(envelopes), strict=True):
             if isinstance(result, TransactionRejection):
@@ -144,7 +144,7 @@ class ValidatorRoleAcceptor:
         chain: Blockchain,
         sign: Sign,
         submit: Submit,
-        wall_ms: Callable[[], int],
+        now_ms: Callable[[], int],
         heights: Callable[[], dict[str, int]],
         can_vote: Callable[[bytes], bool],
     ) -> None:
@@ -153,7 +153,7 @@ class ValidatorRoleAcceptor:
         self._chain = chain
         self._sign = sign
         self._submit = submit
-        self._wall_ms = wall_ms
+        self._now_ms = now_ms
         self._heights = heights
         self._can_vote = can_vote
         self._wake = trio.Event()
@@ -179,11 +179,11 @@ class ValidatorRoleAcceptor:
         """Submit the transaction if it is due. Return the seconds until the next check, unless the state changes."""
         if due_ms is None:
             return math.inf
-        if due_ms > self._wall_ms():
+        if due_ms > self._now_ms():
             return LIFETIME_S
         if not self._is_ready():
             return ROLE_POLL_EVERY_S
-        _, envelope = self._sign(self._wall_ms() // 1000 + LIFETIME_S, "network.take_seat", TakeSeat())
+        _, envelope = self._sign(self._now_ms() // 1000 + LIFETIME_S, "network.take_seat", TakeSeat())
         (result,) = await self._submit([envelope])
         if isinstance(result, TransactionRejection):
             log.warning("cannot accept the validator role yet: %s", result.detail)
@@ -195,7 +195,7 @@ class ValidatorRoleAcceptor:
         member = MEMBERS.get(state, self._name)
         if member is None or not member.roles:
             return None
-        if has_validator_offer(member, self._wall_ms(), state):
+        if has_validator_offer(member, self._now_ms(), state):
             return 0
         officers = load_officers(member, state)
         return None if officers.next is None else officers.next_ms
@@ -231,13 +231,13 @@ class EquivocationReporter:
     ends: other members have them too.
     """
 
-    def __init__(self, name: str, chain: Blockchain, sign: Sign, submit: Submit, wall_ms: Callable[[], int]) -> None:
+    def __init__(self, name: str, chain: Blockchain, sign: Sign, submit: Submit, now_ms: Callable[[], int]) -> None:
         """Report as the member ``name``; ``sign`` signs with its service key."""
         self._name = name
         self._chain = chain
         self._sign = sign
         self._submit = submit
-        self._wall_ms = wall_ms
+        self._now_ms = now_ms
         self._pending: dict[bytes, _Report] = {}
         self._wake = trio.Event()
 
@@ -288,7 +288,7 @@ class EquivocationReporter:
             del self._pending[name]
         elif height <= next_height and trio.current_time() >= report.due_s:
             report.due_s = trio.current_time() + REPORT_LIFETIME_S
-            _, envelope = self._sign(self._wall_ms() // 1000 + REPORT_LIFETIME_S, "network.evidence", report.evidence)
+            _, envelope = self._sign(self._now_ms() // 1000 + REPORT_LIFETIME_S, "network.evidence", report.evidence)
             (result,) = await self._submit((envelope,))
             if isinstance(result, TransactionRejection):
                 log.error("the evidence against %s was rejected: %s", report.member, result.detail)

@@ -82,12 +82,12 @@ class TransactionRelay:
         accepted: PendingTransactionLog,
         network: PeerMessaging,
         metrics: Metrics,
-        wall_ms: Callable[[], int],
+        now_ms: Callable[[], int],
         primary: Callable[[], str],
     ) -> None:
         """Add transactions to ``mempool``, and those of this node's clients to ``accepted`` too.
 
-        ``primary`` returns the name of the current primary.
+        ``now_ms`` is ``NodeClock.now_ms``. ``primary`` returns the name of the current primary.
         """
         self._name = name
         self._chain = chain
@@ -95,7 +95,7 @@ class TransactionRelay:
         self._accepted = accepted
         self._network = network
         self._metrics = metrics
-        self._wall_ms = wall_ms
+        self._now_ms = now_ms
         self._work_arrived: Callable[[], None] = lambda: None
         self._primary = primary
         self.on_accepted: Callable[[bytes], None] = lambda _: None
@@ -164,7 +164,7 @@ class TransactionRelay:
 
         A batch of ``envelopes`` is no bulk work if it contains an urgent transaction or an emergency.
         """
-        now_ms = self._wall_ms()
+        now_ms = self._now_ms()
         pending = len(self._accepted.envelopes) + self._arriving_count
         committed = sum(count for at_ms, count in self._commits if 0 <= now_ms - at_ms < BULK_WAIT_MS_MAX)
         if pending < max(PENDING_ALWAYS_ALLOWED, committed) or any(map(self._is_pressing, envelopes)):
@@ -177,7 +177,7 @@ class TransactionRelay:
     def _is_pressing(self, envelope: bytes) -> bool:
         try:
             return self._mempool.is_pressing(
-                decode_includable_transaction(envelope, self._chain.genesis.chain_id, self._wall_ms() // 1000)
+                decode_includable_transaction(envelope, self._chain.genesis.chain_id, self._now_ms() // 1000)
             )
         except (AdmissionError, DecodeError, SignatureError):
             return False  # Its sender learns why when the batch is taken.
@@ -292,7 +292,7 @@ class TransactionRelay:
         return results
 
     def _decoded(self, envelope: bytes) -> Transaction | TransactionRejection:
-        transaction = decode_includable_transaction(envelope, self._chain.genesis.chain_id, self._wall_ms() // 1000)
+        transaction = decode_includable_transaction(envelope, self._chain.genesis.chain_id, self._now_ms() // 1000)
         if self._chain.ledger.is_replay(transaction.id, transaction.body.not_after_s):
             return TransactionRejection("tx.replayed", "this transaction is already on the ledger")
         return transaction
@@ -310,7 +310,7 @@ class TransactionRelay:
         check_payer(transaction, state)
         # Use the current time, because in an idle network the last block may be minutes old. The quota may have reset
         # since.
-        time_ms = max(chain.head.header.time_ms, self._wall_ms())
+        time_ms = self._now_ms()
         check_denial_limit(transaction, state, chain.genesis.parameters, time_ms // 1000)
         if is_from_client:
             check_delegate_exclusions(transaction, state, time_ms // 1000)
@@ -456,26 +456,21 @@ class TransactionRelay:
 
     def _drop_oldest(self) -> bool:
         oldest = self._mempool.oldest(SWEEP_TRANSACTIONS)
-        next_ms = self._chain.head.header.time_ms + 1
-        now_ms = self._wall_ms()
-        selection = select_transactions(oldest, self._chain.ledger, self._chain.genesis, max(next_ms, now_ms))
+        now_ms = self._now_ms()
+        selection = select_transactions(oldest, self._chain.ledger, self._chain.genesis, now_ms)
         dropped = list(selection.dropped)
         # A transaction that was taken while the clock was far ahead would wait for days, and make this node leave every
         # view.
-        if now_ms >= next_ms:
-            latest_s = now_ms // 1000 + LIFETIME_S_MAX + SET_BACK_S_MAX
-            dropped += [
-                (transaction, "tx.too_far_future")
-                for transaction in selection.left
-                if transaction.body.not_after_s > latest_s
-            ]
+        latest_s = now_ms // 1000 + LIFETIME_S_MAX + SET_BACK_S_MAX
+        if now_ms > self._chain.head.header.time_ms:
+            dropped += [(each, "tx.too_far_future") for each in selection.left if each.body.not_after_s > latest_s]
         self._mempool.drop(dropped)
         return bool(dropped)
 
     def _on_commit(self, committed: NewlyCommittedBlock) -> None:
         pending = len(self._accepted.envelopes)
         self._accepted.forget([transaction.id for transaction in committed.transactions])
-        self._commits.append((self._wall_ms(), pending - len(self._accepted.envelopes)))
+        self._commits.append((self._now_ms(), pending - len(self._accepted.envelopes)))
         if len(self._recent) >= RECENT_LEAVES_MAX:
             self._less_recent = self._recent
             self._recent = set()

@@ -684,7 +684,7 @@ def viewer_in_header(request: Request, services: NodeServices) -> LedgerViewer |
     if _only_oversees(state, member):
         return None
     speakers = (load_key_owner(state, parse_did_param(did, VIEWER_HEADER)) for did in words[1:])
-    return LedgerViewer(member, frozenset(each[0] for each in speakers if each), services.wall_ms() // 1000)
+    return LedgerViewer(member, frozenset(each[0] for each in speakers if each), services.context.now_s())
 
 
 def enforce_view_policy(view: MemberFilterPolicy, request: Request, viewer: LedgerViewer, state: StateReader) -> None:

@@ -185,7 +185,7 @@ class ResponseLogger:
         try:
             did, until, signature = header.split(".")
             person = PEOPLE.get(context.state, parse_did(did))
-            if person is None or not 0 <= int(until) - context.now_s() <= PASS_S_MAX:
+            if person is None or not 0 <= int(until) - context.wall_ms() // 1000 <= PASS_S_MAX:
                 return None
             message = asker_signing_bytes(context.custodian.chain_id, context.member, did, int(until))
             verify_signature(person.signing_key, message, bytes.fromhex(signature))

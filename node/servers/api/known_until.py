@@ -1,9 +1,9 @@
-"""Marks every response of a node that knows that it may be behind, so that no route has to remember it."""
+"""Marks every response of a node that may be behind, or knows of a wrong clock, so that no route has to remember it."""
 
 from starlette.datastructures import MutableHeaders
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from caretrace.answers.status import KNOWN_UNTIL_HEADER
+from caretrace.answers.status import KNOWN_UNTIL_HEADER, TIME_HEADER
 from node.hospital.services import NodeServices
 from node.ledger.views.rendering import format_time_ms
 
@@ -25,10 +25,13 @@ class KnownUntilMiddleware:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle one request."""
+        clock = self._services.context.clock
 
         async def marking(message: Message) -> None:
             if message["type"] == "http.response.start" and KNOWN_UNTIL in scope:
                 MutableHeaders(scope=message)[KNOWN_UNTIL_HEADER] = scope[KNOWN_UNTIL]
+            if message["type"] == "http.response.start" and (clock.correction_ms or clock.ledger_ahead_ms):
+                MutableHeaders(scope=message)[TIME_HEADER] = f"{clock.wall_ms() // 1000} {clock.now_ms() // 1000}"
             await send(message)
 
         # Before the route runs: the node may catch up after the route has read an old state.

@@ -8,7 +8,7 @@ import pytest
 from caretrace.protocol.consent import Grant, Period
 from tests.support.consent_attack_setup import admitted, key_refusal, physician
 from tests.support.jumping_clock import clocked_network, needs_compiler, set_clock
-from tests.support.raw_transactions import caller, ordered, provision, refusal_of
+from tests.support.raw_transactions import caller, ordered, provision
 from tests.support.running_network import RunningNetwork, until
 from tests.support.workload import PASSING, WRONG_CLOCK, Workload
 
@@ -26,12 +26,10 @@ def clocked(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork
 
 
 @pytest.mark.parametrize(
-    ("jump_s", "lifetime_s", "refusal"),
-    [(HOUR_S, HOUR_S // 2, "tx.expired"), (-HOUR_S, 24 * HOUR_S - HOUR_S // 2, "tx.too_far_future")],
-    ids=["forward", "back"],
+    ("jump_s", "lifetime_s"), [(HOUR_S, HOUR_S // 2), (-HOUR_S, 24 * HOUR_S - HOUR_S // 2)], ids=["forward", "back"]
 )
 def test_a_primary_whose_clock_jumps_is_replaced_and_votes_on(
-    clocked: RunningNetwork, jump_s: int, lifetime_s: int, refusal: str
+    clocked: RunningNetwork, jump_s: int, lifetime_s: int
 ) -> None:
     good_call = caller(clocked, "pia", "north").call("consent.grant", Grant(provision(), None), lifetime_s=lifetime_s)
     with Workload(clocked, seed=jump_s, passing=PASSING | WRONG_CLOCK) as work:
@@ -41,13 +39,13 @@ def test_a_primary_whose_clock_jumps_is_replaced_and_votes_on(
         set_clock(clocked, primary, jump_s)
         try:
             until(lambda: clocked.status(witness)["primary"] != primary, WITHIN_S)
-            words = refusal_of(clocked, primary, good_call)
+            code = ordered(clocked, primary, good_call).outcome.code
             work.goes_on()
         finally:
             set_clock(clocked, primary, 0)
         work.goes_on()
 
-    assert words == refusal
+    assert code == "ok"
     assert work.found() == []
     until(lambda: all(map(clocked.is_ready, clocked.names)))
 

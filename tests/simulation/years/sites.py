@@ -96,7 +96,8 @@ def simulated(calendar: Calendar, names: tuple[str, ...], *, has_http: bool = Fa
     """Give nodes the calendar's time and simulated wires. They get no signals, and only with ``has_http`` a socket."""
     wires = KeyedWires(calendar, names, Weather())
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(wiring, "time", SimpleNamespace(time_ns=lambda: calendar.wall_ms() * 1_000_000))
+        clocks = dict.fromkeys(("time_ns", "monotonic_ns"), lambda: calendar.wall_ms() * 1_000_000)
+        patch.setattr(wiring, "time", SimpleNamespace(**clocks))
         patch.setattr(wiring, "PeerNetwork", lambda name, seed, *_, **__: KeyedPort(name, seed, wires))
         patch.setattr(process, "PeerNetwork", KeyedPort)
         if not has_http:

@@ -178,7 +178,7 @@ class ChartSynchroniser:
                 mrns = self._index_store.mrns_of(patient)
                 return ((), FORGOTTEN) if self._registrar.is_forgotten(mrns) else (mrns, "")
 
-        if not may_add_records(self._context.state, patient, self._context.member, self._context.wall_ms()):
+        if not may_add_records(self._context.state, patient, self._context.member, self._context.now_ms()):
             return (), NOT_PERMITTED
         return await in_thread(read, reads_only=True)
 

@@ -215,7 +215,7 @@ class MatchedChartFinder:
             "identity": is_reviewed or self._awaits_assignment(chart, relations) or len(matches) < len(person.same),
             "possible_match": not is_own and bool(person.possible),
             "matching": not is_own and bool(relations.to_ask and self.awaited_hospitals(chart)),
-            "not_copied": is_treated and not may_add_records(context.state, chart, context.member, context.wall_ms()),
+            "not_copied": is_treated and not may_add_records(context.state, chart, context.member, context.now_ms()),
             LINKED: bool(matches),
         }
         return [cause for cause, applies in causes.items() if applies]

@@ -303,7 +303,7 @@ class MasterPatientIndex:
             link = (await in_thread(self.relations.relations, chart, reads_only=True)).link_to(duplicate)
             if not link or not link.is_own_match or link.is_review:
                 continue
-            is_writable = may_add_records(context.state, chart, context.member, context.wall_ms())
+            is_writable = may_add_records(context.state, chart, context.member, context.now_ms())
             has_mrn = bool(await in_thread(self.store.mrns_of, chart, reads_only=True))
             if has_mrn and is_writable and is_unclaimed_patient(context.state, duplicate):
                 await self.discovery.store_link(chart, replace(link, is_review=True))
@@ -488,7 +488,7 @@ class MasterPatientIndex:
         state = self._context.state
         member = self._context.member
         registrar = self._registrar
-        if may_add_records(state, chart, member, self._context.wall_ms()) or registrar.why_unavailable():
+        if may_add_records(state, chart, member, self._context.now_ms()) or registrar.why_unavailable():
             return chart
         has_withdrawn = any(is_member_or_successor(member, each, state) for each in CUSTODIANS.get(state, chart))
         objection = await in_thread(registrar.objections.find, [mrn])

@@ -85,11 +85,11 @@ class DelayedReleases:
 
     def _until_ms(self, record: bytes, key_of: Callable[[bytes], bytes | None]) -> int | None:
         state = self._context.state
-        now_ms = max(self._context.ledger.head.header.time_ms, self._context.wall_ms())
         entry = RECORDS.get(state, record)
-        if entry is None or not entry.tags or now_ms >= entry.time_ms + WAIT_MS_MAX:
+        if entry is None or not entry.tags:
             return None
-        if RELEASES.get(state, record) is not None:
+        now_ms = self._context.clock.now_for(entry.time_ms)
+        if now_ms >= entry.time_ms + WAIT_MS_MAX or RELEASES.get(state, record) is not None:
             return None
         key = key_of(entry.patient)
 
@@ -124,7 +124,7 @@ class DelayedReleases:
                 "release.not_waiting", f"{self._context.member} has no such record awaiting release"
             )
         state = self._context.state
-        now_ms = max(self._context.ledger.head.header.time_ms, self._context.wall_ms())
+        now_ms = self._context.now_ms()
         did = clinician_by_key(state, self._context.member, signing_key, now_ms // 1000)
         if did is None:
             roles = ", ".join(sorted(EMERGENCY_ROLES))

@@ -75,7 +75,7 @@ def simulate_transaction(context: MemberContext, state: StateReader, request: Tr
         method=body.method,
         arguments=request.arguments,
         height=header.height + 1,
-        time_ms=max(header.time_ms + 1, context.wall_ms()),
+        time_ms=context.now_ms(),
         parameters=Parameters(),  # They only say how long the permit lives.
         validators=context.ledger.validators,
         chain_id=context.custodian.chain_id,

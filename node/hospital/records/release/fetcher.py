@@ -434,7 +434,8 @@ class RecordFetcher:
 
     def _is_due_to_clock(self, code: str, access: bytes | None) -> bool:
         if code == "access.permit_ended" and access is not None:
-            return self._context.now_s() < self._find_permit(access).permit.until_ms // 1000
+            permit = self._find_permit(access).permit
+            return self._context.clock.now_for_block(permit.height) // 1000 < permit.until_ms // 1000
         return code in ("tx.expired", "tx.too_far_future")
 
     def _unreachable(self, custodian: str, detail: str) -> CustodianUnreachableError:

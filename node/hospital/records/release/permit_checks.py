@@ -31,6 +31,7 @@ from node.hospital.records.release.release_policy import (
     refusal_message,
 )
 from node.ledger.contracts.access_decisions import permit_refusal_code
+from node.ledger.contracts.emergency import CASES
 from node.ledger.contracts.entries import ACCESSES, RECORDS, AccessEntry, RecordEntry, is_member_or_successor
 from node.ledger.contracts.record import must_destroy_copy
 from node.ledger.contracts.record_classes import AccessDecisionCache
@@ -142,7 +143,10 @@ class PermitChecker:
             ReleaseRefusedError: one of them does not.
         """
         access, record = self._found(peer, access_id, state)
-        now_ms = max(self._context.ledger.head.header.time_ms, self._context.wall_ms())
+        clock = self._context.clock
+        now_ms = clock.now_ms()
+        if clock.has_stood_still and (ended := self._ended_in_standstill(state, access)):
+            raise ReleaseRefusedError(ended, "the permit is no longer valid")
 
         def refusal() -> str:
             return permit_refusal_code(state, access, record, now_ms) or place.policy.for_permit(state, access, now_ms)
@@ -162,6 +166,14 @@ class PermitChecker:
         if access.study and not is_view and not may_get_identified_record(state, access, record, now_ms // 1000, facts):
             raise deidentified_only_error()
         return PermittedRecord(access, record, place.location)
+
+    def _ended_in_standstill(self, state: StateReader, access: AccessEntry) -> str:
+        """Return a code if a permit or its emergency has ended, although the ledger's time has not reached that end."""
+        clock = self._context.clock
+        if clock.now_for_block(access.height) > access.until_ms:
+            return "access.permit_ended"
+        emergency = CASES.get(state, access.case) if access.case else None
+        return "case.over" if emergency and clock.now_for(emergency.time_ms) > emergency.until_ms else ""
 
 
 def decision_cache_for(records: Sized) -> DecisionCaches | None:

@@ -32,6 +32,7 @@ def policy_of_class(sample: RecordReleasePolicy, registered: RecordFacts) -> Rec
         objected_ms=sample.objected_ms,
         protection=sample.protection,
         related_charts=sample.related_charts,
+        lapsed=sample.lapsed,
     )
 
 

@@ -87,6 +87,7 @@ class RecordReleasePolicy:
         closed_to_others: the code of the reason why only the patient and the custodian's staff get it.
         opens_in_emergency: it is ``closed`` only by a freeze that lets break-glass access through.
         frozen_account: the account that has activated its chart, while that account's own chart is frozen.
+        lapsed: its chart's consents that have ended while block time stood still (``node.ledger.clock``).
     """
 
     record: bytes
@@ -104,6 +105,7 @@ class RecordReleasePolicy:
     closed_to_others: str = ""
     opens_in_emergency: bool = False
     frozen_account: bytes | None = None
+    lapsed: frozenset[bytes] = frozenset()
 
     def for_permit(self, state: StateReader, permit: AccessEntry, time_ms: int) -> str:
         """Decide about a valid permit: of the patient, a delegate, a practitioner or a study."""
@@ -157,6 +159,8 @@ class RecordReleasePolicy:
         return dataclasses.replace(self, is_sensitive=True)
 
     def _decide(self, request: ReleaseRequest) -> str:
+        if self.lapsed:
+            request = dataclasses.replace(request, lapsed=self.lapsed)
         if self.through_originals:
             # A reader of one original may read the facts that it states.
             policies = [dataclasses.replace(self, facts=facts) for facts in self.through_originals]

@@ -21,7 +21,7 @@ class SearchDecisions:
         self._policies = policies
         self._state = state = context.state
         self._reader = reader
-        self._now_s = now_s = context.wall_ms() // 1000
+        self._now_s = now_s = context.now_s()
         self._knowledge = held.knowledge()
         self._codes = AccessDecisionCache[str](state, reader, patient, now_s, is_holder=True)
         self._by_ledger = AccessDecisionCache[bool](state, reader, patient, now_s, is_holder=True)

@@ -147,7 +147,7 @@ class ServedDetails:
 
     def _find_served_record(self, peer: str, access: bytes, state: StateReader) -> bytes | None:
         permit = ACCESSES.get(state, access)
-        if permit is None or not may_learn_details(peer, permit, state, self._context.wall_ms()):
+        if permit is None or not may_learn_details(peer, permit, state, self._context.now_ms()):
             return None
         return permit.record
 

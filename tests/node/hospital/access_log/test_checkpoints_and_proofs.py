@@ -1,6 +1,5 @@
 """A custodian logs each key that it releases again, seals its log each hour, and proves a patient's lines."""
 
-import dataclasses
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -27,6 +26,7 @@ from node.hospital.access_log.entries import (
 )
 from node.hospital.access_log.restore_time import write_restore_time
 from tests.support.api_server import operating, services_of
+from tests.support.clocks import with_clock
 from tests.support.fixtures.checkpoints_and_proofs_fixtures import DID, HOUR_S, NUMBER, Logged
 from tests.support.hospitals import BEN, PIA, refusal_of
 from tests.support.live_node import all_is_done
@@ -67,7 +67,7 @@ async def test_a_seal_signed_while_the_clock_was_days_ahead_does_not_delay_the_n
     north = logged.north
     ahead_ms = 0
     north.checkpoints = CheckpointWorker(
-        dataclasses.replace(north.context, wall_ms=lambda: chain.wall_ms() + ahead_ms), north.access_log
+        with_clock(north.context, lambda: chain.wall_ms() + ahead_ms), north.access_log
     )
 
     ahead_ms = 48 * HOUR_S * 1000

@@ -21,7 +21,9 @@ def test_the_name_is_told_until_the_emergency_and_its_review_are_over(verdict, w
     emergency = CASES.get(story.ledger.state, case)
 
     def is_told_at(time_ms):
-        north = SimpleNamespace(member="north", state=story.ledger.state, wall_ms=lambda: time_ms)
+        north = SimpleNamespace(
+            member="north", state=story.ledger.state, now_ms=lambda: time_ms, now_s=lambda: time_ms // 1000
+        )
         return ReaderRights(north, story.ben.key, story.pia.key).may_learn_identity
 
     assert is_told_at(emergency.until_ms) == while_open

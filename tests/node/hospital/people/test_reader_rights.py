@@ -49,7 +49,7 @@ FROZEN_ACCOUNT = {"frozen_account": SAM}
 
 
 def hospital(member, facts):
-    return SimpleNamespace(member=member, state=given(patient(CHART), *facts), wall_ms=lambda: NOW_MS)
+    return SimpleNamespace(member=member, state=given(patient(CHART), *facts), now_ms=lambda: NOW_MS)
 
 
 def rights_at(member, facts, restrictions):

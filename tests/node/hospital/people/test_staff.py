@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -12,6 +11,7 @@ import trio.testing
 from caretrace.protocol.codec import encode
 from node.hospital.people.staff import RETRY_S, StaffListError, StaffListService
 from node.hospital.vault.folder import PrivateFolder
+from tests.support.clocks import with_clock
 from tests.support.live_node import LiveChain, MemberNode, all_is_done
 from tests.support.small_ledger import Actor
 
@@ -43,7 +43,7 @@ async def exchanging(*nodes: MemberNode) -> AsyncIterator[None]:
 
 def reopened(node: MemberNode) -> StaffListService:
     """The lists as a node has them after a restart."""
-    return StaffListService(replace(node.context, wall_ms=lambda: 1), PrivateFolder(node.folder / "staff"))
+    return StaffListService(with_clock(node.context, lambda: 1), PrivateFolder(node.folder / "staff"))
 
 
 async def test_a_changed_list_reaches_the_other_members_and_stays_after_a_restart(

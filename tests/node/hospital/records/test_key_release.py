@@ -132,7 +132,7 @@ async def test_a_permit_that_ended_by_the_custodians_own_clock_is_withheld_altho
 
 async def test_a_permit_that_has_ended_only_by_the_custodians_clock_is_an_outage(hospitals: Hospitals) -> None:
     access = hospitals.permit()
-    object.__setattr__(hospitals.north.context, "wall_ms", lambda: hospitals.chain.wall_ms() + 86_400_000)
+    hospitals.north.context.clock.machine_ms = lambda: hospitals.chain.wall_ms() + 86_400_000
     fetcher = hospitals.south.record_fetcher
 
     with pytest.raises(CustodianUnreachableError, match=r"north .* clock"):

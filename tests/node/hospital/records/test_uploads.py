@@ -1,5 +1,4 @@
 from collections.abc import AsyncIterator, Iterator
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -11,6 +10,7 @@ from node.hospital.records.ingest.registrations import load_pending_registration
 from node.hospital.records.ingest.uploads import RecordMetadata, UploadError, UploadService
 from node.hospital.records.labels.service import InvalidLabelError
 from node.ledger.contracts.entries import RECORDS
+from tests.support.clocks import with_clock
 from tests.support.live_node import LiveChain, MemberNode, all_is_done
 from tests.support.small_ledger import Actor
 
@@ -100,7 +100,7 @@ async def test_an_empty_record_is_refused_and_leaves_nothing(north: MemberNode) 
 
 async def test_a_call_that_the_node_does_not_take_leaves_nothing(chain: LiveChain, north: MemberNode) -> None:
     far = RecordMetadata(patient=PIA.key, categories=("laboratory",))
-    context = replace(north.context, wall_ms=lambda: chain.time_ms + 2 * 86_400_000)
+    context = with_clock(north.context, lambda: chain.time_ms + 2 * 86_400_000)
     a_day_ahead = UploadService(context, north.vault, north.data_keys, north.label_tags)
 
     with pytest.raises(UploadError) as refused:

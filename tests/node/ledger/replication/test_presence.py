@@ -1,15 +1,22 @@
 """Nodes that ask each other how they are, over a network that only carries requests."""
 
 from collections.abc import Awaitable, Callable
+from types import SimpleNamespace
 from typing import cast
 
 import pytest
 import trio
 
+from node.ledger.clock import NodeClock
 from node.ledger.network.peers import PeerMessaging, PeerStatus
 from node.ledger.replication.peer_info import PeerVotingAndClockMonitor
 
 Answer = Callable[[str, bytes], Awaitable[bytes]]
+
+
+def clock_at(time_ms: int) -> NodeClock:
+    validators = SimpleNamespace(names=frozenset({"north", "east", "south", "west"}), quorum=3)
+    return NodeClock(SimpleNamespace(validators=validators), lambda: time_ms, int)
 
 
 class Cable:
@@ -44,15 +51,17 @@ async def test_a_clock_is_compared_with_the_median_of_the_others(
 ) -> None:
     services = {}
 
+    clocks = {}
+
     def node(name: str, off_ms: int, *, votes: bool = True) -> PeerVotingAndClockMonitor:
-        clock = lambda: 1_800_000_000_000 + off_ms  # noqa: E731
+        clocks[name] = clock = clock_at(1_800_000_000_000 + off_ms)
         return PeerVotingAndClockMonitor(
             lambda: votes, clock, cast(PeerMessaging, Cable(name, services)), lambda: frozenset(services)
         )
 
     others = [node(name, off_ms) for name, off_ms in zip(("east", "south", "west"), clocks_ms, strict=False)]
     north = node("north", 600_000, votes=False)
-    assert north.clock_ahead_ms is None
+    assert clocks["north"].machine_ahead_ms == 0
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(north.run)
@@ -60,7 +69,7 @@ async def test_a_clock_is_compared_with_the_median_of_the_others(
         await trio.sleep(1)
         nursery.cancel_scope.cancel()
 
-    assert north.clock_ahead_ms == ahead_ms
+    assert clocks["north"].machine_ahead_ms == ahead_ms
     assert north.non_voting == frozenset()
     assert others[0].non_voting == {"north"}
 
@@ -72,10 +81,10 @@ async def test_a_peer_that_does_not_vote_is_asked_often_only_if_it_is_a_validato
     services = {}
     questions = []
     PeerVotingAndClockMonitor(
-        lambda: bool(questions.append("asked")), int, cast(PeerMessaging, Cable("north", services)), frozenset
+        lambda: bool(questions.append("asked")), clock_at(0), cast(PeerMessaging, Cable("north", services)), frozenset
     )
     east = PeerVotingAndClockMonitor(
-        lambda: True, int, cast(PeerMessaging, Cable("east", services)), lambda: frozenset(validators)
+        lambda: True, clock_at(0), cast(PeerMessaging, Cable("east", services)), lambda: frozenset(validators)
     )
 
     with trio.move_on_after(9):
@@ -92,9 +101,9 @@ async def test_in_a_large_network_only_the_validators_are_asked(
     questions = []
     for number in range(peers):
         cable = cast(PeerMessaging, Cable(f"m{number}", services))
-        PeerVotingAndClockMonitor(lambda: not questions.append("asked"), int, cable, frozenset)
+        PeerVotingAndClockMonitor(lambda: not questions.append("asked"), clock_at(0), cable, frozenset)
     east = PeerVotingAndClockMonitor(
-        lambda: True, int, cast(PeerMessaging, Cable("east", services)), lambda: frozenset({"m0", "m1"})
+        lambda: True, clock_at(0), cast(PeerMessaging, Cable("east", services)), lambda: frozenset({"m0", "m1"})
     )
 
     with trio.move_on_after(9):
@@ -105,9 +114,9 @@ async def test_in_a_large_network_only_the_validators_are_asked(
 
 async def test_a_peer_that_has_lost_its_votes_is_told_from_one_that_waits_for_a_new_epoch(autojump_clock) -> None:
     services = {}
-    PeerVotingAndClockMonitor(lambda: False, int, Cable("restored", services), frozenset, lambda: True)
-    PeerVotingAndClockMonitor(lambda: False, int, Cable("waiting", services), frozenset, lambda: False)
-    east = PeerVotingAndClockMonitor(lambda: True, int, Cable("east", services), lambda: frozenset(services))
+    PeerVotingAndClockMonitor(lambda: False, clock_at(0), Cable("restored", services), frozenset, lambda: True)
+    PeerVotingAndClockMonitor(lambda: False, clock_at(0), Cable("waiting", services), frozenset, lambda: False)
+    east = PeerVotingAndClockMonitor(lambda: True, clock_at(0), Cable("east", services), lambda: frozenset(services))
 
     with trio.move_on_after(1):
         await east.run()

@@ -1,6 +1,5 @@
 """Under protocol version 6, the gateway reads with one transaction for a page, and no key leaves without it."""
 
-import dataclasses
 import json
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -21,6 +20,7 @@ from node.hospital.member.custodian import PeerUnreachableError, ReleaseRefusedE
 from node.hospital.records.release.read_messages import DisclosedContent, DisclosureRequest, DisclosureResponse
 from node.hospital.records.release.release_policy import RecordReleasePolicy
 from node.hospital.vault.vault import blob_row_name
+from tests.support.clocks import with_clock
 from tests.support.fhir_gateways import LABORATORY, PIA, code_of, observation
 from tests.support.fixtures.read_and_ingest_cost_fixtures import OF_SOUTH, SEARCH, blocks_after, file, login, until
 from tests.support.json_views import audit
@@ -235,7 +235,7 @@ async def test_a_custodians_wrong_clock_is_an_outage_that_names_it(names, south,
     chain.grant(PIA, OF_SOUTH)
     get = await login(south)
     with monkeypatch.context() as patch:
-        ahead = dataclasses.replace(nodes["north"].context, wall_ms=lambda: chain.wall_ms() + 90_000)
+        ahead = with_clock(nodes["north"].context, lambda: chain.wall_ms() + 90_000)
         patch.setattr(nodes["north"].disclosures, "_context", ahead)
         response = await get(names[0])
 
