@@ -98,6 +98,7 @@ ACTS = {
     "rotate-key": "replaced their key",
     "seal-log": "sealed its access log",
     "set-former-dids": "changed the links of {practitioner}",
+    "stop-sharing": "stopped sharing with a recipient",
     "set-research-rule": "decided about research",
     "start-recovery": "started a key recovery",
     "stop-study": "stopped the study {study}",

@@ -30,6 +30,7 @@ SENTENCES = {
     "consent.follow": "{patient}'s consents for {practitioner} now apply at {member}.",
     "consent.grant": "The consent is granted.",
     "consent.revoke": "The consent is revoked.",
+    "consent.stop": "Sharing with the recipient has stopped.",
     "consent.set_research_rule": "The choice about research is saved.",
     "identity.appoint_guardian": "{delegate} is a guardian of {patient} until {until_s}: {scopes}.",
     "identity.choose_member": "{patient} has changed hospital, to {member}.",

@@ -31,7 +31,7 @@ from caretrace.protocol.access import (
     disclosed_access_id,
 )
 from caretrace.protocol.codec import Bytes32, Bytes64, DecodeError, Form, MemberName, Uint, Value, encode, tagged_digest
-from caretrace.protocol.consent import ConsentEvent
+from caretrace.protocol.consent import ConsentEvent, SharingStopped
 from caretrace.protocol.declaring import EventBase
 from caretrace.protocol.emergency import EmergencyEvent
 from caretrace.protocol.members import Evidence, MemberEvent, SignedVote
@@ -416,9 +416,9 @@ def transactions_root(leaves: Sequence[bytes]) -> bytes:
 
 
 def single_outcomes(outcome: Outcome) -> tuple[Outcome, ...]:
-    """Split an outcome about several records into one for each, as if it were sent alone. Keep other outcomes."""
+    """Split an outcome about several records or consents into one for each, as if it were sent alone."""
     event = outcome.events[0] if outcome.events else None
-    if isinstance(event, RecordRegistered) and len(outcome.events) > 1:
+    if isinstance(event, RecordRegistered | SharingStopped) and len(outcome.events) > 1:
         return tuple(Outcome(outcome.source, outcome.id, outcome.code, (each,)) for each in outcome.events)
     if isinstance(event, RecordsDisclosed):
         return tuple(Outcome(outcome.source, outcome.id, "ok", each) for each in _disclosed_reads(outcome.id, event))

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Literal
 
-from caretrace.protocol.versions import NEWEST, RELEASED
+from caretrace.protocol.versions import NEWEST
 
 LOINC = "http://loinc.org"
 OBSERVATION_CATEGORY = "http://terminology.hl7.org/CodeSystem/observation-category"
@@ -285,12 +285,14 @@ EMERGENCY_CATEGORIES = (
     *("laboratory", "imaging", "medication", "condition", "procedure", "immunization", "allergy", "vital-signs"),
     *("note", "document", "device"),
 )
-"""The categories that an emergency may cover. No emergency needs a genetic analysis.
+"""The categories that an emergency may cover under every protocol version."""
+GENETICS_IN_EMERGENCIES_SINCE = 9
 
-Emergencies that name no category write this list into the ledger's state: it never changes for a released version.
-"""
-NOT_IN_EMERGENCIES = " and ".join(name for name in categories_in(RELEASED) if name not in EMERGENCY_CATEGORIES)
-"""The other categories, for texts."""
+
+def emergency_categories(version: int) -> tuple[str, ...]:
+    """Return what an emergency may cover. One that names no category writes this into the state, so it is a rule."""
+    return (*EMERGENCY_CATEGORIES, "genetics") if version >= GENETICS_IN_EMERGENCIES_SINCE else EMERGENCY_CATEGORIES
+
 
 ROLES: dict[str, str] = {
     "physician": "physician",

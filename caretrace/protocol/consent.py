@@ -105,6 +105,32 @@ class Grant(Value, frozen=True):
     dated: Dated | None = None
 
 
+STOPS_SINCE = 9
+"""The protocol version from which a stop is a transaction, and a delegate's grant ends with the delegation."""
+GUARDIAN_GRACE_S = 90 * 24 * 3600
+"""How much longer than the guardianship a guardian's grants last."""
+
+
+@method("consent.grant/2", signers="the patient, or a delegate", action="grant", since=STOPS_SINCE)
+class GrantAtHeight(Grant, frozen=True):
+    """Grant a consent, and name the newest block that the signer knew, so that a later stop refuses it."""
+
+    known_height: Uint = 0
+
+
+@method("consent.stop", signers="the patient, or a delegate", action="stop-sharing", urgent=True, since=STOPS_SINCE)
+class StopSharing(Value, frozen=True):
+    """End the grants to a recipient, also those that are signed and not yet committed; a delegate names ``patient``.
+
+    The recipient is ``recipient``, the id of a practitioner, a care team or a study; or else ``member``, which may
+    also be a role such as ``north/physician``.
+    """
+
+    recipient: Bytes32 | None
+    member: Annotated[str, msgspec.Meta(pattern=r"\A[a-z][a-z0-9-]{0,31}(/[A-Za-z0-9][A-Za-z0-9-]{0,31})?\Z")] | None
+    patient: Bytes32 | None = None
+
+
 _WHO_ENDS = "the patient, or a delegate; from version 5 on also the hospital of a former guardian"
 
 
@@ -159,6 +185,17 @@ class ConsentRevoked(EventBase, frozen=True, tag="consent.revoked"):
     actors = ("delegate", "patient")
 
     consent: Bytes32
+    patient: Bytes32
+    delegate: Bytes32 | None
+
+
+class SharingStopped(EventBase, frozen=True, tag="consent.stopped"):
+    """The patient stopped sharing with a recipient, or ``delegate`` did for them. The revoked consents follow it."""
+
+    subjects = ("patient", "delegate")
+    action = "stop-sharing"
+    actors = ("delegate", "patient")
+
     patient: Bytes32
     delegate: Bytes32 | None
 
@@ -255,6 +292,22 @@ class AnswerRequest(Value, frozen=True):
     grant: Grant | None
 
 
+@method("consent.answer/2", signers="the patient, or a delegate", action="answer", since=STOPS_SINCE)
+class AnswerRequestAtHeight(AnswerRequest, frozen=True):
+    """Answer a practitioner's request, and name the newest block that the signer knew, as ``consent.grant/2`` does."""
+
+    known_height: Uint
+
+
+def at_height(payload: Value, height: int) -> Value:
+    """Return a grant or an answer in the form that names the newest block that its signer knew. Keep anything else."""
+    if isinstance(payload, Grant):
+        return GrantAtHeight(**msgspec.structs.asdict(payload) | {"known_height": height})
+    if isinstance(payload, AnswerRequest):
+        return AnswerRequestAtHeight(payload.request, payload.grant, height)
+    return payload
+
+
 class ConsentRequested(EventBase, frozen=True, tag="consent.requested", kw_only=True):
     """A practitioner asked the patient for a consent until ``until_s``. It can be answered until ``ends_ms``."""
 
@@ -297,4 +350,6 @@ class RequestDeclined(EventBase, frozen=True, tag="consent.request_declined"):
 
 
 RequestEvent = ConsentRequested | RequestGranted | RequestDeclined
-ConsentEvent = ConsentGranted | ConsentRevoked | ExclusionSet | ExclusionEnded | CareTeamChanged | RequestEvent
+ConsentEvent = (
+    ConsentGranted | ConsentRevoked | SharingStopped | ExclusionSet | ExclusionEnded | CareTeamChanged | RequestEvent
+)

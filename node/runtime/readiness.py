@@ -30,8 +30,8 @@ from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.versions import how_to_support
 from node.conditions import remedy_for_member, report_condition
 from node.ledger.contracts.entries import MEMBERS
-from node.ledger.contracts.members import REKEY_PAUSE_MS
-from node.ledger.contracts.protocol import version_at
+from node.ledger.contracts.members import next_key_change_ms
+from node.ledger.contracts.protocol import version_at, version_in_force
 from node.ledger.views.rendering import format_time_ms
 from node.runtime.wiring import BEHIND_BLOCKS_MAX, NodeComponents, wall_ms
 from node.servers.api.server import KEYS_REPLACED
@@ -123,10 +123,10 @@ class NodeReadiness:
             yield self._fault("outside_view", text)
 
     def _wait_for_keys(self) -> str:
-        member = MEMBERS.get(self._replica.opened.ledger.state, self._name)
-        if member is None or member.rekeyed_ms is None or member.rekeyed_ms + REKEY_PAUSE_MS <= wall_ms():
-            return ""
-        return f"; it can get new keys, and vote again, from {format_time_ms(member.rekeyed_ms + REKEY_PAUSE_MS)}"
+        state = self._replica.opened.ledger.state
+        member = MEMBERS.get(state, self._name)
+        from_ms = next_key_change_ms(member, wall_ms(), version_in_force(state), state) if member else 0
+        return f"; it can get new keys, and vote again, from {format_time_ms(from_ms)}" if from_ms > wall_ms() else ""
 
     def _lag_faults(self) -> Iterator[NodeCondition]:
         if (progress := self._replica.state_fetch.progress) is not None:

@@ -196,6 +196,7 @@ def other_codes() -> str:
             ("role that may open emergencies", ", ".join(f"`{code}`" for code in sorted(codes.EMERGENCY_ROLES))),
             ("reason for an emergency (HL7 v3 access override)", glossed(codes.EMERGENCY_REASONS)),
             ("category that emergencies may be about", ", ".join(f"`{name}`" for name in codes.EMERGENCY_CATEGORIES)),
+            ("the same, from version 9 on", "also `genetics`"),
             ("action (FHIR R4 consent action)", glossed(codes.ACTIONS)),
             ("why a holder keeps a record (GDPR, article 17(3))", glossed(codes.RETENTION_BASES)),
         ),

@@ -69,6 +69,7 @@ def files() -> dict[str, bytes]:
                     vector_transactions.PROPOSE_JOINING,
                     *vector_studies.FROM_VERSION_7,
                     *vector_studies.FROM_VERSION_8,
+                    *vector_rights.STOPS,
                 ]
             )
         ),

@@ -178,6 +178,7 @@ EVENTS_OF_VERSION_3 = [
         ["patient.moved", PATIENT, "east", "north", None],
         ["practitioner.moved", PHYSICIAN, "west", "south"],
         ["consent.followed", PATIENT, PHYSICIAN, "west", None],
+        ["consent.stopped", PATIENT, None],
         ["record.taken_back", tx.RECORD, PATIENT, "south", None],
         ["labels.released", PATIENT, "north", "south"],
         ["log.sealed", "north", 7, named_bytes("root of a log")],

@@ -60,3 +60,9 @@ FROM_VERSION_2 = [
     make("grant what was asked for", "north", [PATIENT], "consent.answer", [ASKED, GRANT.arguments]),
     make("decline a request", "north", [PATIENT], "consent.answer", [ASKED, None]),
 ]
+STOPS = [
+    make("grant after a block", "north", [PATIENT], "consent.grant/2", [*GRANT.arguments, 7]),
+    make("answer after a block", "north", [PATIENT], "consent.answer/2", [ASKED, GRANT.arguments, 7]),
+    make("stop sharing with a physician", "north", [PATIENT], "consent.stop", [PHYSICIAN.public, None, None]),
+    make("stop a role, as a delegate", "north", [STRANGER], "consent.stop", [None, "south/nurse", PATIENT.public]),
+]

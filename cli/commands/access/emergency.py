@@ -68,7 +68,7 @@ from caretrace.operations.emergency import (
     OneRefusal,
 )
 from caretrace.protocol.codec import Value
-from caretrace.protocol.codes import EMERGENCY_REASONS, NOT_IN_EMERGENCIES, PURPOSES
+from caretrace.protocol.codes import EMERGENCY_REASONS, PURPOSES
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.emergency import (
     EmergencyOpened,
@@ -132,7 +132,7 @@ from cli.writing import (
     "categories",
     metavar="CODE",
     multiple=True,
-    help=f"Only these records.  [all but {NOT_IN_EMERGENCIES}]",
+    help="Only these records.  [all]",
 )
 @click.option("--another", is_flag=True, help="Open another emergency although one of yours is open for this patient.")
 @click.option("--second", "second_name", metavar="WHO", help="The second signer: a practitioner of another member.")
@@ -507,7 +507,7 @@ def _ask_second(session: Session, transaction: Transaction) -> None:
         "practitioner": session.wallet.shown(first.did),
         "member": transaction.body.payer,
         "reason": f"{arguments.reason}, {EMERGENCY_REASONS.get(arguments.reason, 'unknown')}",
-        "categories": arguments.categories or f"all but {NOT_IN_EMERGENCIES}",
+        "categories": arguments.categories or "all that an emergency covers",
     }
     confirm_cosigning(told, "Sign it as the second")
 

@@ -9,10 +9,11 @@ the tables must stay as they are. Times end in ``_ms`` or ``_s``, and count from
 from typing import Literal
 
 import msgspec
+from msgspec.structs import replace
 
 from caretrace.protocol.block import ValidatorSet
 from caretrace.protocol.codec import Role
-from caretrace.protocol.consent import Provision
+from caretrace.protocol.consent import Period, Provision
 from caretrace.protocol.declaring import Key, StateReader, Table
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.members import Change, ProposalEnding
@@ -175,6 +176,33 @@ class StudyEntry(StateEntry, frozen=True, kw_only=True):
     previous: bytes | None
 
 
+GRANT_TERMS = Table(Key("grant-term").by_id("consent"), bytes, "The term with which a delegate's grant ends")
+TERM_ENDS = Table(Key("term").by_id("term"), int, "The last second of a term of a delegate's grants", default=0)
+
+
+class _ConsentTable(Table[ConsentEntry, None, bytes]):
+    """``get`` returns a delegate's grant with the end of its term, if that is earlier (``grant_terms``).
+
+    Attributes:
+        get_as_signed: reads an entry as it is stored.
+    """
+
+    def __init__(self) -> None:
+        super().__init__(Key("consent").by_id("consent"), ConsentEntry, "A consent or an exclusion")
+        self.get_as_signed = self.get
+        self.get = self._get_within_term
+
+    def _get_within_term(self, state: StateReader, consent: bytes) -> ConsentEntry | None:
+        entry = self.get_as_signed(state, consent)
+        if entry is None or entry.delegate is None or (term := GRANT_TERMS.get(state, consent)) is None:
+            return entry
+        period = entry.provision.period
+        end_s = TERM_ENDS.get(state, term)
+        if period.end is not None and period.end <= end_s:
+            return entry
+        return replace(entry, provision=replace(entry.provision, period=Period(period.start, end_s)))
+
+
 MEMBER_NAMES = Table(Key("members"), tuple[str, ...], "The names of all current members, sorted", default=())
 VALIDATORS = Table(Key("validators"), ValidatorSet, "The validators that decide the next block (`block.md`)")
 MEMBERS = Table(Key("member").by_name("name"), MemberEntry, "A member, also after its removal")
@@ -192,7 +220,7 @@ CUSTODIANS = Table(
     "The members that hold records of a patient, in the order of their first record",
     default=(),
 )
-CONSENTS = Table(Key("consent").by_id("consent"), ConsentEntry, "A consent or an exclusion")
+CONSENTS = _ConsentTable()
 FOR_PRACTITIONER = Table(
     Key("for-practitioner").by_id("patient").by_id("practitioner"),
     tuple[ActiveConsent, ...],

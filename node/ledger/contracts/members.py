@@ -545,13 +545,13 @@ def _set_of(validators: Iterable[Validator], in_force: ValidatorSet) -> Validato
 
 @rule(ReplaceKeys)
 def replace_keys(context: ExecutionContext, state: StateReader) -> StateChanges:
-    """Replace keys of a member without a vote. Its officers sign, at most once in 24 hours."""
+    """Replace keys of a member without a vote. Its officers sign. Each change may be an epoch, so there is a limit."""
     arguments: ReplaceKeys = context.arguments
     before = member_signed_by_officers(context, state)
     keys = _keys_of(arguments)
     if not keys:
         raise ContractError("member.keys_none")
-    if _is_too_soon(before, context.time_ms, state):
+    if context.time_ms < next_key_change_ms(before, context.time_ms, context.version, state):
         raise ContractError("member.keys_too_soon")
     _check_sound(arguments)
     _check_unused(keys, state)
@@ -559,18 +559,33 @@ def replace_keys(context: ExecutionContext, state: StateReader) -> StateChanges:
     after = replace(before, **{f"{kind}_key": key for kind, key in keys.items()}, rekeyed_ms=context.time_ms)
     retired = {kind: key for kind, key in _keys_of(before).items() if kind in keys}
     writes = _retire(retired, before.name, context.time_ms) | _rekeyed_state(after)
+    if context.version >= 9:
+        times_ms = (*KEY_CHANGES.get(state, before.name), context.time_ms)
+        writes |= KEY_CHANGES.put(times_ms[-KEY_CHANGES_MAX:], before.name)
     event = KeysReplaced(
         before.name, before.organisation_key, arguments.node_key, arguments.service_key, arguments.encryption_key
     )
     return _with_validator_change(StateChanges(writes, (event,)), after, context, state)
 
 
-def _is_too_soon(member: MemberEntry, time_ms: int, state: StateReader) -> bool:
-    if member.rekeyed_ms is None or time_ms >= member.rekeyed_ms + REKEY_PAUSE_MS:
-        return False
+KEY_CHANGES_MAX = 8
+KEY_CHANGES = Table(
+    Key("key-changes").by_name("member"),
+    tuple[int, ...],
+    "When a member last replaced its keys, at most 8 times, from version 9 on",
+    default=(),
+)
+
+
+def next_key_change_ms(member: MemberEntry, time_ms: int, version: int, state: StateReader) -> int:
+    """Return from when a member may replace its keys: eight times in 24 hours, and before version 9 once."""
+    times_ms = KEY_CHANGES.get(state, member.name)
+    if member.rekeyed_ms is None or (version >= 9 and len(times_ms) < KEY_CHANGES_MAX):
+        return 0
+    oldest_ms = times_ms[0] if version >= 9 else member.rekeyed_ms
     # Attack: a thief replaces the node's keys, so that the officers whom the members appoint must wait for a day.
     officers = load_officers(member, state).at(time_ms)
-    return not (officers.by_vote and officers.since_ms >= member.rekeyed_ms)
+    return 0 if officers.by_vote and officers.since_ms >= oldest_ms else oldest_ms + REKEY_PAUSE_MS
 
 
 @rule(SetOfficers)

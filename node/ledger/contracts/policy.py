@@ -112,6 +112,10 @@ class CategoryLabelMask:
             for tag in label:
                 self._of_tag[tag] = self._of_tag.get(tag, 0) | every_category << place
 
+    def requires(self, category: str) -> bool:
+        """Tell whether a grant or an emergency must name a category."""
+        return bool(self._of_category.get(category, 0) & self.required)
+
     def named_by(self, provision: Provision) -> int:
         """Return the aspects whose category and label a provision names."""
         named = self.all
@@ -197,7 +201,7 @@ class PolicyRequest(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     to ``asleep_until_ms`` were given before the practitioner changed hospital. The grants of ``excluded_delegates``
     permit nothing, because the record is hidden from them. The denials of ``former_dids``, and of the
     ``former_care_teams`` that have one of them, bind the practitioner. Provisions that name one of the ``aliases``
-    match like those that name the practitioner.
+    match like those that name the practitioner. From ``genetics_height`` on, emergencies cover genetics.
     """
 
     practitioner: bytes | None
@@ -220,6 +224,7 @@ class PolicyRequest(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     former_dids: tuple[bytes, ...] = ()
     former_care_teams: tuple[bytes, ...] = ()
     aliases: tuple[bytes, ...] = ()
+    genetics_height: int = 0
 
     @classmethod
     def of_member(cls, member: str, *, action: str, purpose: str, time_s: int) -> "PolicyRequest":
@@ -415,9 +420,26 @@ def has_usage_limits(entry: ConsentEntry) -> bool:
 
 def decide_emergency(consents: Iterable[tuple[bytes, ConsentEntry]], request: PolicyRequest) -> PolicyDecision:
     """Decide a request in an emergency. It needs no grant, and only exclusions that include emergencies apply."""
-    excluded = [(consent, entry) for consent, entry in consents if entry.is_exclusion and entry.emergency]
+    is_genetic = request.aspects is not None and request.aspects.requires("genetics")
+    height = request.genetics_height if is_genetic else 0
+    excluded = [(consent, entry) for consent, entry in consents if binds_emergencies(entry, height)]
     decision = evaluate_consents(excluded, request)
     return EMERGENCY if decision is UNCOVERED else decision
+
+
+def binds_emergencies(entry: ConsentEntry, genetics_height: int) -> bool:
+    """Tell whether an exclusion holds in an emergency. For a record that is not genetic, the height is 0.
+
+    Before that height, patients who hid genetics, a label or a record could rely on genetic records staying closed.
+    """
+    return entry.is_exclusion and (
+        entry.emergency or (entry.height < genetics_height and _hides_topic(entry.provision))
+    )
+
+
+def _hides_topic(provision: Provision) -> bool:
+    is_named = provision.tags or provision.records or "genetics" in provision.categories
+    return bool(provision.effect == "deny" and is_named) or any(map(_hides_topic, provision.provisions))
 
 
 def _strictest(root: Provision, request: PolicyRequest, aspects: CategoryLabelMask) -> _Found | None:

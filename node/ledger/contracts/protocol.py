@@ -36,6 +36,9 @@ class ProtocolVersionEntry(StateEntry, frozen=True):
 
 
 PROTOCOL = Table(Key("protocol"), ProtocolVersionEntry, "The protocol version in force, from version 1 on")
+VERSION_HEIGHTS = Table(
+    Key("version-began").by_number("version"), int, "The first block of a version, from version 9 on", default=0
+)
 
 
 def version_in_force(state: StateReader) -> int:
@@ -118,6 +121,8 @@ def protocol_version_writes(state: StateReader, version: int, height: int) -> Wr
         # hospital loses break-glass access by the upgrade.
         if version == 3:
             writes |= all_members_treating_writes(MEMBER_NAMES.get(state))
+        if version >= 9:
+            writes |= VERSION_HEIGHTS.put(height, version)
     return writes
 
 

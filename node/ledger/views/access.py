@@ -76,6 +76,7 @@ from node.ledger.contracts.policy import (
     PolicyDecision,
     PolicyRequest,
     RecordFacts,
+    binds_emergencies,
     decide_emergency,
     evaluate_consents,
     explain_decision,
@@ -631,7 +632,7 @@ class PractitionerChartRights:
     @property
     def has_emergency_exclusions(self) -> bool:
         """Whether an exclusion that may apply to the practitioner also holds in emergencies."""
-        return any(entry.is_exclusion and entry.emergency for _, entry in self._consents)
+        return any(binds_emergencies(entry, self._asked.genetics_height) for _, entry in self._consents)
 
     @property
     def has_exclusions(self) -> bool:

@@ -12,7 +12,7 @@ export const LIFETIME_S = 600;
 export const LASTING_S = 23 * 3600;
 
 // The same as in caretrace/protocol/transaction.py.
-const RESTRICTIONS = ['consent.revoke', 'consent.exclude', 'identity.end_delegation', 'identity.end_guardianship',
+const RESTRICTIONS = ['consent.revoke', 'consent.stop', 'consent.exclude', 'identity.end_delegation', 'identity.end_guardianship',
   'identity.object_to_recovery', 'identity.revoke_practitioner', 'identity.unlink', 'record.request_erasure',
   'record.take_back', 'study.stop', 'study.withdraw', 'study.withdraw/2', 'access.review', 'product.recall', 'product.recall/2'];
 
