@@ -1,6 +1,6 @@
 """The requests by which hospitals find each other's charts of one person, after IHE XCPD (docs/spec/identity.md)."""
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 import msgspec
 
@@ -66,6 +66,20 @@ class DiscoveryRequest(Value, frozen=True):
     needs_desk: bool
 
 
+class DiscoveryProbe(Value, frozen=True):
+    """Asks whether a hospital has a chart of a person, and names none. ``by`` is empty, or the person at the desk.
+
+    ``began_with_key`` is about the asker's chart: two such charts are never matched.
+    """
+
+    traits: PatientTraits
+    began_with_key: bool
+    by: NameText
+
+
+ProbeOutcome = Literal["hit", "none", "retry"]
+
+
 class DeskDiscoveryRequest(Value, frozen=True):
     """A request that the person ``by`` has made at the registration desk."""
 
@@ -99,6 +113,9 @@ class ChartIdentityRequest(Value, frozen=True):
 
 DISCOVERY_SERVICE: PeerRpcMethod[DiscoveryRequest, DiscoveryResponse | None] = PeerRpcMethod(
     "identity.discover", Form(DiscoveryRequest, 48 << 10), Form(DiscoveryResponse | None, 8192), 15.0, lambda _: None
+)
+PROBE_SERVICE: PeerRpcMethod[DiscoveryProbe, ProbeOutcome] = PeerRpcMethod(
+    "identity.probe", Form(DiscoveryProbe, 50 << 10), Form(ProbeOutcome, 16), 15.0, lambda _: "retry"
 )
 DESK_DISCOVERY_SERVICE: PeerRpcMethod[DeskDiscoveryRequest, DiscoveryResponse | None] = PeerRpcMethod(
     "identity.desk_discover",
