@@ -73,6 +73,8 @@ M = TypeVar("M", ExportAuditProgress, ParticipantRoster, LeaverList, ExportChunk
 RESUME_MS = 11 * 3600 * 1000
 """An older export begins again, because its records are out of date."""
 # The name by which a request asks for each kind of message.
+_ASKS_MAX = 100
+"""A custodian holds each request for 20 s while it builds a chunk."""
 _STEPS = {ExportAuditProgress: "lines", ParticipantRoster: "roll", LeaverList: "left", ExportChunk: "part"}
 # Why a hospital's withdrawals may be missing. The keys are causes in the manifest's ``withdrawals_incomplete``.
 _WHY_UNLISTED = {
@@ -130,7 +132,13 @@ class _ExportClient:
     def fetch(self, member: str, form: type[M], nonce: bytes, **place: object) -> bytes:
         question = {"member": member, "step": _STEPS[form], "nonce": nonce.hex(), **place}
         ask = partial(self._session.node.post, EXPORT_STEP.path(study=self._study), question, SealedExportStep)
-        return from_hex(retry_on_transient_errors(ask, self._session.timeout_s).sealed)
+        for _ in range(_ASKS_MAX - 1):
+            try:
+                return from_hex(retry_on_transient_errors(ask, self._session.timeout_s).sealed)
+            except CareTraceError as error:
+                if error.code != "research.building":
+                    raise
+        return from_hex(ask().sealed)
 
     def open(self, member: str, sealed: bytes, form: type[M], nonce: bytes, place: int | str) -> M:
         about = (self._session.genesis.chain_id, IdKind.STUDY.parse(self._study))

@@ -1,6 +1,7 @@
 """``caretrace study export`` on three hospitals in one process."""
 
 import json
+import threading
 import time
 from datetime import date
 from hashlib import sha256
@@ -21,6 +22,7 @@ from node.hospital.research.loinc_map import LoincMap
 from node.hospital.vault import data_keys, row_encryption
 from tests.support.fixtures.study_exports_fixtures import HOSPITALS, Exporting
 from tests.support.operated_nodes import operated
+from tests.support.patience import PATIENCE_S
 from tests.support.provisions import provision
 from tests.support.research_ledger import rule
 from tests.support.studies import NAMED_RECORD
@@ -615,3 +617,26 @@ def test_an_export_needs_protocol_version_4(tmp_path_factory):
 
         assert "version 4" in world.export(exit_code=1)["message"]
         assert "version 4" in world.do(world.registering("--with-names"), exit_code=1)["message"]
+
+
+def test_a_chunk_that_takes_longer_than_a_request_is_built_once_and_the_export_finishes(shared, monkeypatch):
+    world = shared.begin()
+    build, refusal_of = export_chunks.ExportChunkBuilder.build_chunk, exports.refusal_of
+    told_to_ask_again, built = threading.Event(), []
+
+    def slow(builder, *about):
+        assert told_to_ask_again.wait(PATIENCE_S)
+        built.append((builder, *about[-2:]))
+        return build(builder, *about)
+
+    def refused(code):
+        monkeypatch.setattr(exports, "ANSWER_S", PATIENCE_S)
+        told_to_ask_again.set()
+        return refusal_of(code)
+
+    monkeypatch.setattr(exports, "ANSWER_S", 0.2)
+    monkeypatch.setattr(export_chunks.ExportChunkBuilder, "build_chunk", slow)
+    monkeypatch.setattr(exports, "refusal_of", refused)
+
+    assert world.export()["patients"] == 7
+    assert len(built) == len(set(built))
