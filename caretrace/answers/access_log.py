@@ -62,6 +62,8 @@ class EhrLook(LogLook, kw_only=True, tag="ehr"):
     # What was accessed, in the words of the source.
     what: str
     source: str
+    # The actor's member, if the entry does not name it otherwise, and the actor may be of another hospital.
+    actor_member: Omittable[str] = UNSET
 
 
 class RepeatLook(LogLook, kw_only=True, tag="repeat"):

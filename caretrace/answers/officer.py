@@ -173,6 +173,8 @@ class CaseLook(UnusualLook, kw_only=True):
 
     department: str
     stays: list[PatientStay]
+    # The patient has a notice that it was not justified.
+    is_told: bool = False
 
 
 class OfficerCase(Struct, kw_only=True):

@@ -72,12 +72,16 @@ def own_log(actors: TourActors, week: SampleWeek) -> None:
     file = Home(place.home).config_file
     source = {"system": mrn_system_of(actors.cluster), "silent_hours": 0, "columns": _LOG_COLUMNS}
     settings: dict[SettingPath, object] = {("log_sources", _SOURCE, name): value for name, value in source.items()}
-    write_private(file, with_settings(file.read_text("utf-8"), settings).encode(), replace=True)
-    actors.run(
-        place, "audit", "import", _write(actors, "log.csv", ward_log.access_log_csv(week.today)), "--source", _SOURCE
-    )
-    for name, table in ward_log.privacy_officer_tables_csv(week.today).items():
-        actors.run(place, "officer", "import", name, _write(actors, f"{name}.csv", table), "--source", _SOURCE)
+    running = file.read_text("utf-8")
+    write_private(file, with_settings(running, settings).encode(), replace=True)
+    try:
+        log = _write(actors, "log.csv", ward_log.access_log_csv(week.today))
+        actors.run(place, "audit", "import", log, "--source", _SOURCE)
+        for name, table in ward_log.privacy_officer_tables_csv(week.today).items():
+            actors.run(place, "officer", "import", name, _write(actors, f"{name}.csv", table), "--source", _SOURCE)
+    finally:
+        # Only the commands need the source. The node would ask for a restart.
+        write_private(file, running.encode(), replace=True)
 
 
 def consent(actors: TourActors, _week: SampleWeek) -> None:

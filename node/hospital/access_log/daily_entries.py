@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from caretrace.keys.did import encode_did
 from node.hospital.access_log.days import Zone, local_date, start_of_local_day_ms
-from node.hospital.access_log.entries import DAILY, OFFICES_SOURCE, Access, Line
+from node.hospital.access_log.entries import AS_STAFF_OF, DAILY, OFFICES_SOURCE, Access, Line
 from node.hospital.access_log.ingest import sanitise_text
 from node.hospital.access_log.store import LogEntryStore
 from node.hospital.access_log.viewers import Viewer
@@ -72,7 +72,8 @@ class DailyAccessLogger:
         """Return a practitioner of any hospital. Without a name on a staff list, the log shows their DID."""
         person = PEOPLE.get(self._context.state, did)
         assert isinstance(person, Practitioner), "the caller has checked the practitioner"
-        return Viewer(encode_did(did), self._staff.name_of(did, person.member) or "", person.role)
+        role = person.role if person.member == self._context.member else f"{person.role}{AS_STAFF_OF}{person.member}"
+        return Viewer(encode_did(did), self._staff.name_of(did, person.member) or "", role)
 
     def not_logged(self, viewer: Viewer, what: str, patients: Iterable[str], time_ms: int) -> set[str]:
         """Return the patients who may still need an entry on the day of a time. This does not block."""

@@ -42,6 +42,7 @@ _RETRACTIONS = {
     "recall-undone": "The notice that {}, batch {}, is recalled was a mistake.",
     "recall-misdirected": "The recall notice about {}, batch {}, was not for you. It was recorded for you by mistake.",
 }
+_VERDICT_CHANGED = "We have checked the access of {} again, and no longer find that it was not justified."
 # An older verdict is no news. The patient still sees it on the emergency's card.
 _VERDICT_NEWS_MS = 30 * 86_400_000
 
@@ -50,6 +51,37 @@ def build_notice(kind: str, details: PrivateMessageDetails, time_ms: int, *subje
     """Return a notice. Two of the same kind and ``subject`` are the same one."""
     digest = tagged_digest(b"CARETRACE/notice/1", msgspec.json.encode((kind, *subject)))
     return StoredMessage(id=digest[:16], kind=kind, time_ms=time_ms, details=details)
+
+
+def officers_notice(time: str, words: str, now_ms: int) -> StoredMessage:
+    """Return the notice in which a privacy officer calls the access at a time unjustified."""
+    return build_notice("unjustified", PrivateMessageDetails(words=words, time=time), now_ms, time, words)
+
+
+def told_times(messages: Sequence[StoredMessage]) -> dict[bytes, str]:
+    """Return the time of the access in each of the officers' notices, by its id. Emergencies have other ids."""
+    notices = (each for each in messages if each.kind == "unjustified")
+    return {
+        each.id: each.details.time
+        for each in notices
+        if each.id == officers_notice(each.details.time, each.details.words, 0).id
+    }
+
+
+def with_verdicts_changed(times: set[str], now_ms: int, messages: list[StoredMessage]) -> list[StoredMessage]:
+    """Replace the officers' notices about the accesses at some times by a correction for each access."""
+    wrong = {name: time for name, time in told_times(messages).items() if time in times}
+    corrections = (
+        build_notice(
+            "verdict-changed",
+            PrivateMessageDetails(time=time, words=_VERDICT_CHANGED.format(time)),
+            now_ms,
+            time,
+            now_ms,
+        )
+        for time in dict.fromkeys(wrong.values())
+    )
+    return [*(each for each in messages if each.id not in wrong), *corrections]
 
 
 class UnjustifiedAccessNoticeWorker(Worker[bytes]):

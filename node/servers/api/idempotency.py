@@ -52,6 +52,7 @@ REPEATABLE = frozenset(
         *("POST /fhir/AuditEvent/_search", "POST /v1/officer/breach"),
         # A transaction counts once by its id, and the others set a state.
         *("POST /v1/transactions", "POST /v1/sponsor", "POST /v1/ledger/prune", "POST /v1/counter/tasks"),
+        "POST /v1/officer/tables",
         *("POST /received", "POST /emergencies", "POST /enrolment", "POST /gateway-report"),
     }
 )

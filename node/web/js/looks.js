@@ -39,7 +39,7 @@ export const isRefusedOpening = ({ action, source }) => ['open-blocked', 'open-w
 export function employerOf(line) {
   if (isRefusedOpening(line)) return line.purpose;
   const isMisfiled = line.action === 'read-misfiled' && line.source?.endsWith('caretrace-offices');
-  return (isMisfiled && line.what?.split(', as staff of ')[1]) || line.member;
+  return (isMisfiled && line.what?.split(', as staff of ')[1]) || line.actor_member || line.member;
 }
 
 /** The reader's hospital and the patient's both log a refused opening. Keep that of the reader's, which answers a complaint. */

@@ -93,6 +93,7 @@ function noticeParts(here, { kind, hospital }, { about = '', reference, time: mo
   if (kind === 'recall-undone') return html`<p>${words('recall.undone', { product: about, lot: reference })}</p>`;
   if (kind === 'study-changed') return html`<p>${words('notice.studyChanged')}</p><p><a href="#research">${words('page.research')}</a></p>`;
   if (kind === 'recall-misdirected') return html`<p>${words('recall.misdirected', { product: about, lot: reference })}</p>`;
+  if (kind === 'verdict-changed') return html`<p>${words('notice.verdictChanged', { hospital: name, time: time(moment) })}</p>${contactOf(here, hospital)}`;
   if (kind === 'other-file') return html`<p>${words('notice.otherFile', { hospital: names.hospital(about) })}</p>${contactOf(here, about)}`;
   return html`${kind === 'unjustified' ? html`<p>${words('notice.unjustified', { hospital: name, time: time(moment) })}</p>` : omitted}
     ${said ? html`<blockquote>${said}</blockquote>` : omitted}${contactOf(here, hospital)}`;

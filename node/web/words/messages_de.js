@@ -28,6 +28,7 @@ export default {
   'messages.kind.erasure': 'Löschung',
   'messages.kind.recall': 'Rückruf',
   'messages.kind.unjustified': 'Ein Zugriff war nicht berechtigt',
+  'messages.kind.verdict-changed': 'Ein Zugriff wurde erneut geprüft',
   'messages.kind.other-file': 'Eine Akte, die Ihre sein kann',
   'messages.kind.other': 'Mitteilung',
   'state.open': '{hospital} hat Ihre Anfrage und soll bis zum {day} antworten.',
@@ -55,6 +56,7 @@ export default {
   'messages.kind.recall-misdirected': 'Ein Rückruf betrifft Sie nicht',
   'recall.undone': 'Die Mitteilung, dass {product}, Charge {lot}, zurückgerufen ist, war ein Irrtum.',
   'notice.unjustified': '{hospital} hat einen Zugriff auf Ihre Daten vom {time} geprüft. Er war nicht berechtigt.',
+  'notice.verdictChanged': '{hospital} hatte Ihnen mitgeteilt, dass ein Zugriff auf Ihre Daten am {time} nicht berechtigt war. Nach erneuter Prüfung hält es daran nicht fest.',
   'notice.otherFile': '{hospital} hat eine Akte mit Ihrem Namen und Geburtsdatum. Falls Sie sie seitdem nicht Ihrem Konto hinzugefügt haben, fragen Sie dort am Empfang, ob es Ihre ist, und bringen Sie einen Ausweis mit. Dort können Sie sie übernehmen oder ihrer Weitergabe widersprechen.',
 
   'erasure.title': 'Kopien in CareTrace',

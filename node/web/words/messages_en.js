@@ -28,6 +28,7 @@ export default {
   'messages.kind.erasure': 'Erasure',
   'messages.kind.recall': 'Recall',
   'messages.kind.unjustified': 'An access was not justified',
+  'messages.kind.verdict-changed': 'An access was checked again',
   'messages.kind.other-file': 'A health record that may be yours',
   'messages.kind.other': 'Message',
   'state.open': '{hospital} has your request, and should answer by {day}.',
@@ -55,6 +56,7 @@ export default {
   'messages.kind.recall-misdirected': 'A recall notice was not for you',
   'recall.undone': 'The notice that {product}, batch {lot}, is recalled was a mistake.',
   'notice.unjustified': '{hospital} has checked an access to your data on {time}, and found that it was not justified.',
+  'notice.verdictChanged': '{hospital} had told you that an access to your data on {time} was not justified. It has checked again, and no longer says so.',
   'notice.otherFile': '{hospital} has a health record with your name and birth date. Unless you have added it to your account since, ask at its desk whether it is yours, and bring an identity document. There you can take it over, or object to its sharing.',
 
   'erasure.title': 'Copies in CareTrace',

@@ -50,6 +50,8 @@ export default {
   'judge.final': 'Ihre Entscheidung ist endgültig.',
   'judge.onlyStricter': 'Die Entscheidung, dass es kein Notfall war, ist endgültig.',
   'judge.foundJustified': 'Als gerechtfertigt beurteilt',
+  'judge.foundUnjustified': 'Als nicht berechtigt beurteilt',
+  'judge.decidedBy': 'entschieden von {hospital} am {day}',
   'judge.foundBy': 'Von {hospital} am {day} als gerechtfertigt beurteilt',
   'judge.noneJustified': 'Hier ist keiner, den Ihr Krankenhaus erneut prüfen kann.',
   'judge.again': 'Erneut prüfen',

@@ -50,6 +50,8 @@ export default {
   'judge.final': 'Your decision is final.',
   'judge.onlyStricter': 'A decision that it was no emergency is final.',
   'judge.foundJustified': 'Found justified',
+  'judge.foundUnjustified': 'Found not justified',
+  'judge.decidedBy': 'decided by {hospital} on {day}',
   'judge.foundBy': '{hospital} found it justified on {day}',
   'judge.noneJustified': 'There is none here that your hospital can review again.',
   'judge.again': 'Review again',

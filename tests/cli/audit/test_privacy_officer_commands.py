@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 import trio
 
+from caretrace.client.http import Json, NodeClient
 from caretrace.keys.did import parse_did
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.access_log.anomaly_rules import parse_postal_address
@@ -26,6 +27,7 @@ from tests.support.fixtures.combined_audit_trail_fixtures import LOOKS, link, lo
 from tests.support.fixtures.privacy_officer_commands_fixtures import ask, text_of
 from tests.support.log_tampering import forge
 from tests.support.operated_nodes import Operated, operated
+from tests.support.patience import PATIENCE_S
 
 STAFF = """Personalliste
 Kennung;Name;Vorname;Geburtsdatum;Straße;Haus-Nr.;PLZ;Ort;Abteilung
@@ -155,6 +157,34 @@ def test_an_open_complaint_from_the_patients_page_is_listed(tmp_path: Path) -> N
     assert "\x1b" not in row
     assert [complaint["id"] for complaint in fields["from_pages"]] == ["00" * 16]
     assert fields["total"] == 0
+
+
+def test_a_changed_verdict_replaces_the_patients_notice_by_a_correction(tmp_path: Path) -> None:
+    with operated(tmp_path) as north:
+        enrol(north)
+        link(north, "pia", "urn:north|1")
+        take(north, "staff", STAFF)
+        take(north, "patients", PATIENTS.replace("Ring 1,", "Ring 9,"))
+        look(north, "olaf", 1)
+        pia = north.ask("key", "show", "pia")["did"]
+
+        def judge(verdict: str) -> tuple[dict[str, Any], list[str]]:
+            (found,) = ask(north, "cases", "--from", "1d", "--by", "Ruth")["cases"][0]["looks"]
+            ask(north, "review", f"--{verdict}", found["look"], "asked him", "--by", "Ruth")
+            return found, [each.kind for each in trio.run(north.nodes["north"].messaging.store.of, parse_did(pia))]
+
+        found, _ = judge("unjustified")
+        client = NodeClient("north", north.folder / "north/run/node.sock", PATIENCE_S)
+        for words in ("", "We are sorry."):
+            client.post("/v1/officer/notice", {"patient": pia, "look_time": found["first"], "words": words}, Json)
+
+        steps = [judge(verdict) for verdict in ("unjustified", "justified", "justified")]
+
+    assert [(each["is_told"], kinds) for each, kinds in steps] == [
+        (True, ["unjustified", "unjustified"]),
+        (True, ["verdict-changed"]),
+        (False, ["verdict-changed"]),
+    ]
 
 
 def test_a_complaint_is_open_until_it_is_answered(north: Operated) -> None:

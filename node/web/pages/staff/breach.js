@@ -1,4 +1,5 @@
 // Whose data some people or programs have reached: the facts for the notice of a breach, to print and as a table.
+import { mrnValue } from '../../js/mrn.js';
 import { encodeSpreadsheet } from '../../js/spreadsheet.js';
 import { number, stated, time, words } from '../../words/words.js';
 import { doing, h, nothing, save } from '../view.js';
@@ -11,7 +12,11 @@ import { table, when } from './table.js';
 const COLUMNS = ['name', 'birth_date', 'address', 'numbers', 'did', 'first', 'last', 'accesses', 'kinds', 'acts', 'explained'];
 const ROWS_MAX = 5000;
 
-export const spreadsheet = (rows) => encodeSpreadsheet([COLUMNS, ...rows.map((row) => COLUMNS.map((name) => row[name]))]);
+const cellsOf = (row) => ({
+  ...row, numbers: [...new Set(row.numbers.map(mrnValue))], kinds: kindWords(row.kinds), explained: row.explained === null ? '' : words(`affected.${row.explained}`),
+});
+export const spreadsheet = (rows) =>
+  encodeSpreadsheet([COLUMNS.map((name) => words(`affected.${name}`)), ...rows.map(cellsOf).map((row) => COLUMNS.map((name) => row[name]))]);
 
 export function show(here) {
   const place = h('div', { id: 'found' });

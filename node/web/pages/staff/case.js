@@ -59,6 +59,7 @@ export async function showCase(here, listId, name) {
       </div>
       <div class="card stack no-print" id="verdict">
         <fieldset><legend>${words('case.verdict')}</legend><div>${VERDICTS.map((value) => choice('verdict', value, words(`judged.${value}`)))}</div></fieldset>
+        ${found.looks.some((each) => each.is_told) ? html`<p class="card cautious" id="was-told">${words('case.wasTold')}</p>` : omitted}
         ${field('reason', words('unusual.reason'), { required: true })}
         ${here.me.isByLogin ? omitted : field('by', words('unusual.name'), { required: true, maxlength: 200 })}
         <p><button class="main wide" id="sign">${words('case.sign')}</button></p>
@@ -92,6 +93,7 @@ function lookTable({ looks, people, patients }) {
     ['table.what', true, visitWords],
     ['inbox.why', new Set(looks.map(({ reasons }) => String(reasons))).size > 1, (each) => tags(each.reasons)],
     ['unusual.verdict', looks.some(({ verdict }) => verdict), (each) => each.verdict && named(words(`judged.${each.verdict}`), each.reason)],
+    ['case.notice', looks.some((each) => each.is_told), (each) => (each.is_told ? words('case.told') : '')],
   ];
   const columns = every.filter(([, isShown]) => isShown);
   const choose = (/** @type {boolean} */ isChosen) => html`<button type="button" class="plain" @click=${() => {

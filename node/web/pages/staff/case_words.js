@@ -11,7 +11,7 @@ import { patientName } from './officer.js';
 /**
  * @typedef {{ look: string, account: any, department: string, patient: any, first: string, reasons: string[],
  *   stays: import('../../js/timeline.js').Stay[], verdict: string | null, reason: string | null, acts: string[], kinds: string[],
- *   count: number, failed: number }} Look
+ *   count: number, failed: number, is_told?: boolean }} Look
  * @typedef {{ case: string, kind: string, reasons: string[], people: number, patients: number, count: number | null,
  *   usual: number | null, due: string, total: number, open: number, looks: Look[] }} Case
  */

@@ -153,7 +153,8 @@ function deedsOf(names, lines) {
 
 /** What a line says was done; nothing for a line that is no access. */
 function deed(names, line, same = [line]) {
-  if (line.origin !== 'ledger') return deedOf(line);
+  if (line.origin !== 'ledger') return deedOf(line, 'shown');
+  if (line.action === 'review' && line.verdict) return words(`entry.review.${line.verdict}`);
   if (['review', 'vouch', 'serve'].includes(line.action) || line.repeats) return null;
   if (isConsentChange(line)) return line.outcome === 'ok' ? consentChange(names, line) : null;
   if (line.outcome !== 'ok') return words('entry.refused');

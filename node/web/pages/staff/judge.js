@@ -1,12 +1,12 @@
 // Emergencies: those that this hospital has to judge first, then those of its people and patients that others judge.
-// #judge/CASE has only that one, and #judge/NUMBER continues the list of those that were found justified.
+// #judge/CASE has only that one, and #judge/NUMBER continues the list of those that have a verdict.
 import { LETTERS, rawId } from '../../js/bytes.js';
 import { commit } from '../../js/ledger.js';
 import { get, getAll, HISTORY_MISSING } from '../../js/node.js';
 import { day, time, words, wordsWith } from '../../words/words.js';
 import { counted, hasRead, together } from '../names.js';
 import { doing, h, icon, lead, nothing, part, say, summary, sure } from '../view.js';
-import { allowsSecondVerdict, justifiedList, mayOverrule } from './overrule.js';
+import { allowsSecondVerdict, judgedList, mayOverrule } from './overrule.js';
 
 export async function show(here) {
   const { me, names } = here;
@@ -29,7 +29,7 @@ export async function show(here) {
     others.length > 0 && h('ul', { class: 'card lines' }, others.map((each) => h('li', {},
       h('span', {}, wordsWith('judge.opened', places(here, each))),
       h('span', { class: 'soft' }, words('judge.by', { hospitals: names.hospitals(each.reviewers), day: day(each.review_by) }))))),
-    canChange && !isOne && await justifiedList(here, here.argument, (each) => wordsWith('judge.opened', places(here, each))),
+    canChange && !isOne && await judgedList(here, here.argument, (each) => wordsWith('judge.opened', places(here, each))),
   ];
 }
 

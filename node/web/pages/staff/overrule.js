@@ -1,6 +1,6 @@
-// The emergencies that were found justified, and whose verdict this hospital can still make stricter.
+// The emergencies that have a verdict: those that were none, and those whose verdict this hospital can still make stricter.
 import { get } from '../../js/node.js';
-import { time, words } from '../../words/words.js';
+import { day, time, words } from '../../words/words.js';
 import { h, nothing, part } from '../view.js';
 
 // A protocol version.
@@ -21,16 +21,20 @@ export const mayOverrule = (me, { may_overrule: members = [] }) => members.inclu
  * @param {string} before The `next` of the previous page; empty for the first one.
  * @param {(emergency: any) => unknown} describe
  */
-export async function justifiedList({ me, names }, before, describe) {
+export async function judgedList({ me, names }, before, describe) {
   /** @type {{ cases: any[], next: number | null }} */
   const { cases, next } = await get(me, '/v1/cases', { member: me.member, before: before || null });
-  const ours = cases.filter((each) => mayOverrule(me, each));
+  const ours = cases.filter((each) => mayOverrule(me, each) || each.status === 'unjustified');
   names.learn(ours);
   await names.lookPatients(ours.map(({ patient }) => patient), me);
-  const rows = ours.map((each) => h('li', {},
+  const unjustified = ours.filter(({ status }) => status === 'unjustified').map((each) => h('li', {},
+    h('span', {}, describe(each)),
+    h('span', { class: 'soft' }, time(each.time), ' · ', words('judge.decidedBy', { hospital: names.hospital(each.reviewer), day: day(each.reviewed) }))));
+  const rows = ours.filter((each) => mayOverrule(me, each)).map((each) => h('li', {},
     h('span', {}, describe(each)),
     h('span', { class: 'soft' }, time(each.time), ' · ', h('a', { href: `#judge/${each.case}` }, words('judge.again')))));
   return [
+    unjustified.length > 0 && [part(words('judge.foundUnjustified')), h('ul', { class: 'card lines', id: 'unjustified' }, unjustified)],
     part(words('judge.foundJustified')),
     rows.length ? h('ul', { class: 'card lines', id: 'justified' }, rows) : nothing(words('judge.noneJustified')),
     next !== null && h('p', {}, h('a', { href: `#judge/${next}` }, words('judge.older'))),

@@ -9,6 +9,11 @@ import { blockLink, exportButton, table, timeSpan } from './table.js';
 
 const DAY_MS = 86_400_000;
 
+/** @param {any} line */
+const isExport = ({ action, detail }) => action === 'pull-cohort' && detail === 'export';
+/** @param {any[]} lines */
+const whatOf = (lines) => (isExport(lines[0]) ? words('readings.exports', { count: lines.length }) : counted(lines));
+
 /**
  * The question that a line of the trail belongs to; null if it is of no interest here.
  * `member` is the reader's hospital, `custodian` the record's, and `sponsor` the patient's. 'own': our staff read our
@@ -17,6 +22,7 @@ const DAY_MS = 86_400_000;
  * @param {string[]} ours this hospital, and those that it has taken over
  */
 function finding(line, ours) {
+  if (isExport(line)) return 'export';
   // Patients who read their own records are none of the hospital's people.
   if (line.action !== 'read' || isByPatient(line)) return null;
   if (line.outcome !== 'ok') return 'refused';
@@ -35,7 +41,9 @@ export async function recentReadings({ me, names }, days) {
   const [lines, members] = await Promise.all([
     getAll(me, '/v1/audit/network', query, 'entries', 'after'), getAll(me, '/v1/members', {}, 'members', 'after'),
   ]);
-  names.learn(lines);
+  // The `member` of an export has given it, and is not the researcher's.
+  names.learn(lines.filter((line) => !isExport(line)));
+  await names.look(lines.filter(isExport).map(({ actor }) => actor));
   const ours = [me.member, ...members.find(({ name }) => name === me.member)?.predecessors ?? []];
   const found = lines.reverse().map((line) => ({ ...line, finding: finding(line, ours) })).filter((line) => line.finding);
   await names.lookPatients(found.map(({ patient }) => patient).filter(Boolean), me);
@@ -46,11 +54,11 @@ export async function recentReadings({ me, names }, days) {
       data: { finding: line.finding },
       events: () => same.map((each) => ({
         time: each.time,
-        cells: [[name, about].filter(Boolean), each.patient && names.patient(each.patient), counted([each]), groundOf(each),
+        cells: [[name, about].filter(Boolean), each.patient && names.patient(each.patient), whatOf([each]), groundOf(each),
           words(`readings.${each.finding}`), each.height, each.record],
       })),
       cells: [timeSpan(same), named(name, about), line.patient && html`<a href="#log/${encodeURIComponent(line.patient)}">${names.patient(line.patient)}</a>`,
-        counted(same), groundOf(line), words(`readings.${line.finding}`), blockLink(line.height)],
+        whatOf(same), groundOf(line), words(`readings.${line.finding}`), blockLink(line.height)],
     };
   });
   const titles = ['table.when', 'table.who', 'officer.patient', 'table.what', 'readings.basis', 'inbox.kind', 'officer.block'].map((key) => words(key));

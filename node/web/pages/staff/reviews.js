@@ -26,6 +26,7 @@ export async function show(here) {
   return [
     heading('reviews', words('reviews.lead')),
     h('div', { class: 'stack' },
+      h('p', { class: 'no-print' }, h('a', { href: '#judge' }, words('reviews.emergencies'))),
       !found.is_intact ? h('p', { class: 'card alarm', id: 'changed' }, words('reviews.changed'))
         : found.total ? h('p', { id: 'intact' }, words('reviews.intact')) : nothing(words('reviews.none')),
       found.lost_seals && h('p', { class: 'card alarm' }, words('reviews.lost')),
