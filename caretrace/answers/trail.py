@@ -76,6 +76,8 @@ class TrailLine(ActorNames, kw_only=True):
     verdict: Omittable[str] = UNSET
     # The practitioner of a second hospital who has agreed to an emergency.
     second: Omittable[Did] = UNSET
+    # When an emergency or a read happened without a quorum, by its signer's word. ``time`` is that of its report.
+    claimed_time: Omittable[Time] = UNSET
     review_by: Omittable[Time] = UNSET
     reviewed: Omittable[Time | None] = UNSET
     access: Omittable[Id] = UNSET

@@ -2,7 +2,7 @@
 
 * The transaction payloads ("calls") and events of each subject: ``consent``, ``access``, ``emergency``, ``treatment``,
   ``record``, ``people``, ``study``, ``product``, ``members``, ``own_log`` (checkpoints of access logs). ``transaction``
-  collects the payloads, and ``block`` the events.
+  collects the payloads, and ``block`` the events. ``outage`` has the requests that are signed without a quorum.
 * What they are made of: ``codec``, ``declaring``, ``signatures``, ``codes``, ``ids``, ``gs1``, ``barcodes``,
   ``dates``. The error messages of refusals are in ``refusals``.
 * The chain: ``genesis``, ``block``, ``epochs``, ``versions``.

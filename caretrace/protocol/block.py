@@ -421,7 +421,8 @@ def single_outcomes(outcome: Outcome) -> tuple[Outcome, ...]:
     if isinstance(event, RecordRegistered | SharingStopped) and len(outcome.events) > 1:
         return tuple(Outcome(outcome.source, outcome.id, outcome.code, (each,)) for each in outcome.events)
     if isinstance(event, RecordsDisclosed):
-        return tuple(Outcome(outcome.source, outcome.id, "ok", each) for each in _disclosed_reads(outcome.id, event))
+        reads = ((permit, *outcome.events[1:], served) for permit, served in _disclosed_reads(outcome.id, event))
+        return tuple(Outcome(outcome.source, outcome.id, "ok", each) for each in reads)
     if not isinstance(event, JointRead):
         return (outcome,)
     done = [Outcome(outcome.source, outcome.id, "ok", (each,)) for each in _single_reads(event)]

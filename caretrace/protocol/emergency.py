@@ -10,7 +10,8 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from caretrace.protocol.codec import Bytes32, Code, MemberName, Uint, Value
+from caretrace.protocol.access import DiscloseRecords
+from caretrace.protocol.codec import Bytes16, Bytes32, Bytes64, Code, MemberName, Uint, Value
 from caretrace.protocol.declaring import EventBase, method
 
 # --- Transactions -----------------------------------------------------------------------------------------------------
@@ -87,6 +88,41 @@ class ReviewCase(Value, frozen=True):
 
     case: Bytes32
     verdict: Verdict
+
+
+OUTAGE_SINCE = 9
+"""The protocol version from which on emergencies work without a quorum. ``outage`` explains the terms."""
+
+
+class OutageSigning(Value, frozen=True):
+    """The rest of a request's envelope. ``time_s`` is when the clinician says that they have signed."""
+
+    nonce: Bytes16
+    time_s: Annotated[int, msgspec.Meta(ge=0, lt=1 << 40)]
+    payer: MemberName
+    signers: Annotated[tuple[Bytes32, ...], msgspec.Meta(min_length=1, max_length=2)]
+    signatures: Annotated[tuple[Bytes64, ...], msgspec.Meta(min_length=1, max_length=2)]
+
+
+@method("access.past_emergency", signers="any member's service key", action="report", by_member=True, since=9)
+class ReportEmergency(Value, frozen=True):
+    """Report an emergency that a practitioner has opened while the ledger had no quorum."""
+
+    request: OpenEmergencyByLogin
+    signing: OutageSigning
+
+    @property
+    def words(self) -> tuple[SealedWords, ...]:
+        """The justification, as an ordinary emergency has it."""
+        return self.request.words
+
+
+@method("access.past_read", signers="any member's service key", action="report", by_member=True, since=9)
+class ReportRead(Value, frozen=True):
+    """Report records that a holder has served in an emergency while the ledger had no quorum."""
+
+    request: DiscloseRecords
+    signing: OutageSigning
 
 
 def how_to_get_a_second(transaction: str, hospitals: Sequence[str]) -> str:
@@ -174,4 +210,17 @@ class NoticeGiven(EventBase, frozen=True, tag="notice.given"):
     organisation_key: Bytes32
 
 
-EmergencyEvent = EmergencyOpened | EmergencyDenied | EmergencyVouched | EmergencyReviewed | NoticeGiven
+class OutageNoted(EventBase, frozen=True, tag="outage.noted"):
+    """The outcome's first event happened without a quorum, at ``claimed_ms`` by its signer's word.
+
+    ``would_refuse`` is the code with which this block would have refused it.
+    """
+
+    subjects = ("case",)
+
+    case: Bytes32
+    claimed_ms: Uint
+    would_refuse: Annotated[str, msgspec.Meta(max_length=64)] | None
+
+
+EmergencyEvent = EmergencyOpened | EmergencyDenied | EmergencyVouched | EmergencyReviewed | NoticeGiven | OutageNoted

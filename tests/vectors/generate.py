@@ -70,6 +70,7 @@ def files() -> dict[str, bytes]:
                     *vector_studies.FROM_VERSION_7,
                     *vector_studies.FROM_VERSION_8,
                     *vector_rights.STOPS,
+                    *vector_reads.REPORTS,
                 ]
             )
         ),

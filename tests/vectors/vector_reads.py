@@ -1,11 +1,12 @@
-"""Calls of protocol versions 2, 3 and 6 about reads and emergencies, and their events. No block holds them."""
+"""Calls of protocol versions 2, 3, 6 and 9 about reads and emergencies, and their events. No block holds them."""
 
 from typing import Any
 
-from vector_primitives import derived_id, named_bytes, sealing_public
+from vector_primitives import derived_id, named_bytes, pack, sealing_public, sha256
 from vector_transactions import (
     BLOCK_TIME_MS,
     CASE,
+    CHAIN_ID,
     CONSENT,
     ORGANISATION,
     PATIENT,
@@ -82,6 +83,32 @@ DISCLOSE = make(
     "access.disclose",
     [[RECORD, OTHER_RECORD], "north", "TREAT", None, LOGIN],
 )
+
+
+def report(name: str, method: str, signers: list[Any], requested: str, arguments: list[Any]) -> Any:
+    """A statement about a request that was signed without a quorum."""
+    signing = [named_bytes(f"nonce of the request to {name}", 16), 1_800_000_000, "south", [k.public for k in signers]]
+    body = pack([0, sha256(b"CARETRACE/outage/1", CHAIN_ID), *signing, requested, arguments])
+    signatures = [key.sign(b"CARETRACE/tx/1" + sha256(body)) for key in signers]
+    return make(name, "north", [SERVICE["north"]], method, [arguments, [*signing, signatures]])
+
+
+REPORTS = [
+    report(
+        "report an emergency",
+        "access.past_emergency",
+        [PHYSICIAN],
+        "access.emergency/2",
+        [PATIENT.public, "OVRER", [], [[PATIENT.public, named_bytes("words", 32) * 17 + bytes(16)]], LOGIN],
+    ),
+    report(
+        "report a read",
+        "access.past_read",
+        [PHYSICIAN, SERVICE["north"]],
+        "access.disclose",
+        [[RECORD], "north", "ETREAT", CASE, LOGIN],
+    ),
+]
 WHO = [PATIENT.public, PHYSICIAN.public, "south"]
 UNTIL_MS = BLOCK_TIME_MS + 600_000
 EVENTS: list[Any] = [
@@ -94,4 +121,5 @@ EVENTS: list[Any] = [
     ["access.served/2", *WHO, "north", "TREAT", None, [[ACCESS, RECORD]], [[OTHER_RECORD, "consent.denied", ""]]],
     ["access.received/2", *WHO, [[ACCESS, RECORD]]],
     ["access.disclosed", *WHO, "north", "TREAT", None, [RECORD, OTHER_RECORD], [[CONSENT, UNTIL_MS, [0, 1]]]],
+    ["outage.noted", CASE, 1_800_000_000_000, "consent.denied"],
 ]

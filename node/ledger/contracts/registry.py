@@ -9,6 +9,7 @@ from node.ledger.contracts import (  # noqa: F401 - they declare the rules
     emergency,
     log_checkpoints,
     members,
+    outage,
     people,
     product,
     record,

@@ -26,7 +26,7 @@ class ExecutionContext(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """A rule's input: a transaction with verified signatures and payer, and the facts of its block.
 
     Rules name this parameter ``call``. ``time_ms`` and ``version`` belong to the block. ``validators`` is the set that
-    decides this block. Changes made by this block are in the state.
+    decides this block. Changes made by this block are in the state. ``is_in_outage`` marks a request of ``outage``.
     """
 
     tx_id: bytes
@@ -40,6 +40,7 @@ class ExecutionContext(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     validators: ValidatorSet
     chain_id: bytes
     version: int = 0
+    is_in_outage: bool = False
 
     @property
     def time_s(self) -> int:

@@ -18,6 +18,7 @@ from node.ledger.contracts.emergency import (
     reviewers_of,
 )
 from node.ledger.contracts.entries import MEMBERS
+from node.ledger.contracts.outage import OUTAGES
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.treatment import has_other_treating_member
 from node.ledger.views.index import LedgerIndex
@@ -34,6 +35,7 @@ def show_emergency(state: StateReader, emergency_id: bytes, time_ms: int) -> Eme
 def _shown(state: StateReader, emergency_id: bytes, entry: EmergencyEntry, time_ms: int) -> Emergency:
     has_consequences = has_other_treating_member(state, entry.member)
     can_be_overruled = entry.verdict == "justified" and version_in_force(state) >= STRICTER_VERDICT_SINCE
+    outage = OUTAGES.get(state, emergency_id)
     return Emergency(
         case=format_id("case", emergency_id),
         status=entry.verdict or "open",
@@ -58,6 +60,8 @@ def _shown(state: StateReader, emergency_id: bytes, entry: EmergencyEntry, time_
         and entry.verdict is None
         and review_lifts_cosigner_need(entry, state),
         practitioner_needs_second=has_consequences and bool(load_verdicts_against(state, entry.practitioner)),
+        claimed_time=format_time_ms(outage.claimed_ms) if outage else UNSET,
+        would_refuse=(outage and outage.would_refuse) or UNSET,
         height=entry.height,
         transaction=entry.transaction.hex(),
     )

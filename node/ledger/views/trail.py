@@ -45,7 +45,13 @@ from caretrace.protocol.access import (
 from caretrace.protocol.block import OUTCOME, Event, Header, Outcome, single_outcomes
 from caretrace.protocol.consent import ConsentRequested, ConsentRevoked, ExclusionEnded, Provision, RequestEvent
 from caretrace.protocol.declaring import StateReader
-from caretrace.protocol.emergency import EmergencyDenied, EmergencyOpened, EmergencyReviewed, EmergencyVouched
+from caretrace.protocol.emergency import (
+    EmergencyDenied,
+    EmergencyOpened,
+    EmergencyReviewed,
+    EmergencyVouched,
+    OutageNoted,
+)
 from caretrace.protocol.erasure_certificate import HOLDERS
 from caretrace.protocol.members import EquivocationProven, MemberChanged
 from caretrace.protocol.people import (
@@ -335,6 +341,8 @@ def _show_entry(
         proposal=format_id("proposal", getattr(event, "proposal", None)) or UNSET,
     )
     _add_emergency(line, ledger.state, event)
+    if note := next((each for each in outcome.events if isinstance(each, OutageNoted)), None):
+        line.claimed_time = format_time_ms(note.claimed_ms)
     if isinstance(event, AccessPermitted):
         _add_serving(line, ledger, event, is_disclosed=isinstance(outcome.events[-1], AccessServed))
     add_study_fields(line, event, subject)

@@ -95,6 +95,7 @@ def test_every_method_has_a_vector() -> None:
 # Laws.
 digests = st.binary(min_size=32, max_size=32)
 uints = st.integers(0, UINT_MAX)
+SIGNING = emergency.OutageSigning(bytes(16), 1_800_000_000, "south", (bytes(32),), (bytes(64),))
 codes = st.from_regex(r"\A[A-Za-z0-9][A-Za-z0-9-]{0,31}\Z")
 names = st.from_regex(r"\A[a-z][a-z0-9-]{0,31}\Z")
 roles = st.builds("{}/{}".format, names, codes)
@@ -247,6 +248,16 @@ ARGUMENTS: dict[str, st.SearchStrategy[Value]] = {
     "treatment.end": st.builds(treatment.EndTreatment, digests),
     "identity.choose_member": st.builds(people.ChooseMember, keys),
     "consent.follow": st.builds(people.Follow, digests, st.just("west"), keys),
+    "access.past_emergency": st.builds(
+        emergency.ReportEmergency,
+        st.builds(emergency.OpenEmergencyByLogin, digests, codes, few(codes), few(words), login=keys),
+        st.just(SIGNING),
+    ),
+    "access.past_read": st.builds(
+        emergency.ReportRead,
+        st.builds(access.DiscloseRecords, distinct, st.just("north"), codes, keys, keys),
+        st.just(SIGNING),
+    ),
     "access.vouch": st.builds(emergency.Vouch, digests, digests, keys),
     "access.review": st.builds(emergency.ReviewCase, digests, st.sampled_from(["justified", "unjustified"])),
     **PRODUCT_CALLS,

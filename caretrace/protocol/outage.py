@@ -1,0 +1,50 @@
+"""The requests that a clinician signs while the ledger has no quorum, and the statements that report them later.
+
+A *request* is an ordinary emergency or disclosure with two differences. It names ``outage_chain_id``, so that no block
+may contain it. And its ``not_after_s`` is the time of its signing. A *statement* is the payload with which any member
+reports a request to the ledger. It has all that is needed to build the request again, and to check its signatures.
+"""
+
+from collections.abc import Sequence
+from secrets import token_bytes
+
+from caretrace.protocol.access import DiscloseRecords
+from caretrace.protocol.codec import tagged_digest
+from caretrace.protocol.declaring import DECLARED
+from caretrace.protocol.emergency import OpenEmergencyByLogin, OutageSigning, ReportEmergency, ReportRead
+from caretrace.protocol.transaction import Transaction, decode_transaction, encode_body, encode_envelope
+
+Statement = ReportEmergency | ReportRead
+
+
+def outage_chain_id(chain_id: bytes) -> bytes:
+    """Return what a request names in place of its network's id."""
+    return tagged_digest(b"CARETRACE/outage/1", chain_id)
+
+
+def encode_request(
+    chain_id: bytes, time_s: int, payer: str, signers: Sequence[bytes], payload: OpenEmergencyByLogin | DiscloseRecords
+) -> bytes:
+    """Encode the body of a new request for its signers."""
+    method = DECLARED[type(payload)].name
+    return encode_body(outage_chain_id(chain_id), token_bytes(16), time_s, payer, signers, method, payload)
+
+
+def statement_of(request: Transaction) -> Statement:
+    """Return the payload that reports a request."""
+    body = request.body
+    signing = OutageSigning(body.nonce, body.not_after_s, body.payer, body.signers, request.signatures)
+    report = ReportRead if isinstance(request.arguments, DiscloseRecords) else ReportEmergency
+    return report(request.arguments, signing)
+
+
+def request_in(statement: Statement, chain_id: bytes) -> Transaction:
+    """Return the request that a statement reports. Its signatures are not verified yet.
+
+    Raises:
+        DecodeError: the signers are not distinct, or do not match the signatures.
+    """
+    signing = statement.signing
+    about = (outage_chain_id(chain_id), signing.nonce, signing.time_s, signing.payer, signing.signers)
+    body = encode_body(*about, DECLARED[type(statement.request)].name, statement.request)
+    return decode_transaction(encode_envelope(body, signing.signatures))

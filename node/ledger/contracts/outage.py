@@ -1,0 +1,172 @@
+"""The rules for past reads: emergencies and reads that happened without a quorum, and are reported afterwards.
+
+``caretrace.protocol.outage`` explains requests and statements, and docs/adr/0092 the decision.
+
+The key has left already, so the ledger decides nothing. It checks who has signed, and that the request is new. It then
+gives the events of an ordinary emergency or disclosure, so that trails, notices and reviews work as usual. What it
+stores permits nothing. The ordinary rule runs too, but only to tell the reviewer whether it would refuse now.
+
+Example: north is cut off, and serves Ben an allergy. Pia has just blocked him at south. When north is back, her trail
+shows the read, and the review says that the ledger would have refused it with ``consent.denied``.
+"""
+
+from msgspec.structs import replace
+
+from caretrace.protocol.access import DiscloseRecords, DisclosureGround, RecordsDisclosed
+from caretrace.protocol.codec import DecodeError
+from caretrace.protocol.codes import EMERGENCY_PURPOSE, EMERGENCY_REASONS, emergency_categories
+from caretrace.protocol.declaring import Key, StateReader, Table
+from caretrace.protocol.emergency import OutageNoted, ReportEmergency, ReportRead
+from caretrace.protocol.outage import Statement, request_in
+from caretrace.protocol.signatures import SignatureError
+from caretrace.protocol.transaction import Transaction, derived_id
+from node.ledger.contracts.access import consent_parties_of_batch, require_same_patient_and_custodian
+from node.ledger.contracts.disclosure import disclose_records
+from node.ledger.contracts.emergency import CASES, EmergencyEntry, open_emergency, store_emergency
+from node.ledger.contracts.entries import MEMBER_KEYS, Practitioner, StateEntry
+from node.ledger.contracts.rule import ConsentParties, ContractError, ExecutionContext, StateChanges, StateOverlay, rule
+from node.ledger.contracts.signers import acting_member, load_key_owner, require_patient
+
+
+class OutageEntry(StateEntry, frozen=True):
+    """The time that an emergency's first statement claims, and the first code with which the ledger would refuse."""
+
+    claimed_ms: int
+    would_refuse: str
+
+
+OUTAGES = Table(Key("outage").by_id("case"), OutageEntry, "What the statements about an emergency add to its review")
+REPORTED = Table(Key("reported").by_id("request"), bool, "That a request of an outage is reported", default=False)
+
+
+def execute_request(context: ExecutionContext, state: StateReader, request: Transaction) -> StateChanges:
+    """Put a request to the ordinary rule, in the block of ``context``. Holders decide by this during the outage.
+
+    Raises:
+        ContractError: that rule refuses it.
+    """
+    body = request.body
+    own = replace(
+        context,
+        tx_id=request.id,
+        signers=body.signers,
+        payer=body.payer,
+        method=body.method,
+        arguments=request.arguments,
+        is_in_outage=True,
+    )
+    execute = disclose_records if isinstance(request.arguments, DiscloseRecords) else open_emergency
+    return execute(own, state)
+
+
+@rule(ReportEmergency)
+def report_emergency(context: ExecutionContext, state: StateReader) -> StateChanges:
+    """Record an emergency of an outage. It is over, and its review is due from now on."""
+    request, did, person = _require_signed(context, state)
+    arguments = request.arguments
+    if arguments.reason not in EMERGENCY_REASONS:
+        raise ContractError("reason.unknown", "request")
+    patient = require_patient(state, arguments.patient)
+    emergency_id = derived_id(request.id)
+    ordinary, would_refuse = _try_request(context, state, request)
+    opened = CASES.get(ordinary, emergency_id)
+    entry = EmergencyEntry(
+        patient=arguments.patient,
+        practitioner=did,
+        member=person.member,
+        reason=arguments.reason,
+        categories=opened.categories if opened else emergency_categories(context.version),
+        second=opened.second if opened else None,
+        height=context.height,
+        time_ms=context.time_ms,
+        until_ms=min((request.body.not_after_s + context.parameters.case_s) * 1000, context.time_ms - 1),
+        review_by_ms=context.time_ms + context.parameters.case_review_s * 1000,
+        transaction=context.tx_id,
+        verdict=None,
+        reviewer=None,
+        reviewed_ms=None,
+    )
+    changes = store_emergency(emergency_id, entry, patient.member, context.version, state)
+    return _with_note(changes, state, request, emergency_id, would_refuse)
+
+
+def _consent_parties(transaction: Transaction, state: StateReader, time_ms: int) -> ConsentParties | None:
+    """Attack: a member invents statements about another member's physician, to use up that member's limit."""
+    try:
+        request = _require_new_request(transaction.arguments, transaction.body.chain_id, state)
+    except ContractError:
+        return None
+    return consent_parties_of_batch(request, state, time_ms)
+
+
+@rule(ReportRead, checks_consents=_consent_parties, reads=lambda call: len(call.request.records))
+def report_read(context: ExecutionContext, state: StateReader) -> StateChanges:
+    """Record that a holder has served records in an outage. Their emergency must be on the ledger."""
+    request, did, person = _require_signed(context, state)
+    arguments: DiscloseRecords = request.arguments
+    holders = [MEMBER_KEYS.get(state, key) for key in request.body.signers[1:]]
+    if [each and (each.kind, each.member) for each in holders] != [("service", arguments.custodian)]:
+        raise ContractError("access.not_custodian", "request")
+    patient = require_same_patient_and_custodian(arguments.records, state, context.height).patient
+    emergency_id = arguments.case or b""
+    case = CASES.get(state, emergency_id)
+    if case is None or (case.practitioner, case.patient) != (did, patient):
+        raise ContractError("case.not_found", "request")
+    claimed_ms = request.body.not_after_s * 1000
+    # The end of an emergency during the outage is no reason against an earlier read.
+    still_open = StateOverlay(state)
+    if claimed_ms <= case.time_ms + context.parameters.case_s * 1000:
+        still_open.apply(CASES.put(replace(case, until_ms=context.time_ms), emergency_id))
+    _, would_refuse = _try_request(context, still_open, request)
+    event = RecordsDisclosed(
+        patient=patient,
+        requester=did,
+        member=person.member,
+        custodian=arguments.custodian,
+        purpose=EMERGENCY_PURPOSE,
+        case=emergency_id,
+        records=arguments.records,
+        grounds=(DisclosureGround(None, min(claimed_ms, context.time_ms - 1), tuple(range(len(arguments.records)))),),
+    )
+    return _with_note(StateChanges({}, (event,)), state, request, emergency_id, would_refuse)
+
+
+def _require_signed(context: ExecutionContext, state: StateReader) -> tuple[Transaction, bytes, Practitioner]:
+    """Return a statement's request and its practitioner. A key counts even if it was replaced since."""
+    acting_member(context, state, position=0, count=1)
+    request = _require_new_request(context.arguments, context.chain_id, state)
+    did, person = load_key_owner(state, request.body.signers[0]) or (b"", None)
+    if not isinstance(person, Practitioner):
+        raise ContractError("identity.not_practitioner", "signing")
+    return request, did, person
+
+
+def _require_new_request(statement: Statement, chain_id: bytes, state: StateReader) -> Transaction:
+    try:
+        request = request_in(statement, chain_id)
+        request.verify_signatures()
+    except (DecodeError, SignatureError):
+        raise ContractError("outage.not_signed", "signing") from None
+    if REPORTED.get(state, request.id):
+        raise ContractError("outage.already_reported", "request")
+    return request
+
+
+def _try_request(context: ExecutionContext, state: StateReader, request: Transaction) -> tuple[StateReader, str]:
+    """Return the state that the ordinary rule would leave, and the code of its refusal, if any."""
+    after = StateOverlay(state)
+    try:
+        after.apply(execute_request(context, state, request).writes)
+    except ContractError as error:
+        return state, error.code
+    return after, ""
+
+
+def _with_note(
+    changes: StateChanges, state: StateReader, request: Transaction, emergency_id: bytes, would_refuse: str
+) -> StateChanges:
+    claimed_ms = request.body.not_after_s * 1000
+    first = OUTAGES.get(state, emergency_id) or OutageEntry(claimed_ms, "")
+    writes = OUTAGES.put(OutageEntry(first.claimed_ms, first.would_refuse or would_refuse), emergency_id)
+    note = OutageNoted(emergency_id, claimed_ms, would_refuse or None)
+    return StateChanges(changes.writes | writes | REPORTED.put(True, request.id), (*changes.events, note))
