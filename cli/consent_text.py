@@ -278,6 +278,8 @@ def _other_limits(wallet: Wallet, consent: Consent) -> Iterator[str]:
     if consent.delegate:
         less = ", without what is hidden from them" if consent.delegate_excluded else ""
         yield f"by {wallet.shown(consent.delegate)}{less}"
+    if consent.signed_period and consent.status in ("active", "pending"):
+        yield "ends 90 days after the guardianship" if consent.by_guardian else "ends with the delegation"
     if consent.paused_for:
         yield f"paused for {', '.join(map(wallet.shown, consent.paused_for))}"
     for each in consent.dormant_for:

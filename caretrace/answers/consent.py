@@ -104,6 +104,9 @@ class Consent(Struct, kw_only=True, dict=True):
     # Who has signed for the patient; null if she has.
     delegate: Did | None
     delegate_excluded: bool = False
+    by_guardian: Omittable[bool] = UNSET
+    signed_period: Omittable[Period] = UNSET
+    """If it ends with the delegation: the period that the delegate has signed. ``provision`` has the one in force."""
     # When the patient gave the consent, if that was earlier and elsewhere.
     dated: str | None
     height: int

@@ -2,6 +2,8 @@
 
 import msgspec
 
+from caretrace.answers.fields import Omittable
+
 
 class GrantedRecords(msgspec.Struct, frozen=True, kw_only=True):
     """The records that one consent or emergency names. Empty ``categories`` are all, and a null day is an open end.
@@ -21,7 +23,11 @@ class GrantedRecords(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LimitedChart(msgspec.Struct, frozen=True, kw_only=True):
-    """A chart of which the reader was granted only a part, and its hospital."""
+    """A chart of which the reader was granted only a part, and its hospital.
+
+    ``closes_genetics``: the reader has an emergency, and no ground for genetic records. Any search may lack some.
+    """
 
     member: str
     grants: tuple[GrantedRecords, ...]
+    closes_genetics: Omittable[bool] = msgspec.UNSET

@@ -45,6 +45,7 @@ class WorklistTask(Struct, kw_only=True):
     A ``stale_opt_out`` holds until the decision ``end``, although its ``source`` is missing or now has limits.
     So does an ``unclear_opt_out``, which a permission may have followed; ``done`` keeps it.
     An ``unknown_choice`` is a consent form with an unknown value: ``done`` makes it an opt-out, and ``end`` does not.
+    ``guardian_consents`` has no decision: a former guardian's consents end at ``until``.
     One chart's list has each opt-out of the EHR as ``opt_out``.
 
     One chart's list also has what the decision ``end`` ends: a ``death`` that a ``source`` has stated under the MRN of
@@ -62,6 +63,7 @@ class WorklistTask(Struct, kw_only=True):
     code: Omittable[str] = UNSET
     unassigned: Omittable[list[UnassignedRecord]] = UNSET
     source: Omittable[str] = UNSET
+    until: Omittable[Time] = UNSET
     outdated: Omittable[bool] = UNSET
 
 

@@ -8,6 +8,10 @@ from collections.abc import Iterable
 from caretrace.answers.limits import GrantedRecords, LimitedChart
 from caretrace.protocol.codes import CATEGORIES
 
+GENETICS_CLOSED = (
+    "Genetic records stay closed in this emergency, also letters and diagnoses that name a genetic finding."
+)
+
 
 def describe_limits(charts: Iterable[LimitedChart], searched: set[str], *, has_matches: bool) -> str:
     """Return a sentence for each chart in which the reader's access limits a search; empty if there is none.
@@ -16,6 +20,8 @@ def describe_limits(charts: Iterable[LimitedChart], searched: set[str], *, has_m
     """
     sentences = list[str]()
     for chart in charts:
+        if chart.closes_genetics:
+            sentences.append(GENETICS_CLOSED)
         covered = searched & _fully_granted(chart)
         if covered == searched or (covered and has_matches):
             continue

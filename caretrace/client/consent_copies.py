@@ -12,6 +12,7 @@ from datetime import datetime
 from caretrace.answers import consent as answers
 from caretrace.answers.worklist import ActivatedChart
 from caretrace.client.errors import CareTraceError
+from caretrace.client.http import from_hex
 from caretrace.client.own_charts import fetch_own_charts
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
@@ -47,7 +48,7 @@ def _extend(session: Session, key: Key, chart: ActivatedChart, consent: str | No
         today = time.strftime("%Y-%m-%d", time.gmtime(session.started_s))
         copy = Grant(provision, None, parse_did(chart.patient), dated=today)
         try:
-            commit_each(session, key, session.open(key), "consent.grant", [copy])
+            commit_each(session, key, session.open(key), [copy])
         except CareTraceError as error:
             return f"{uncovered} yet ({error.code}): {later}"
     return f"this consent also covers your chart at {chart.member}"
@@ -56,8 +57,12 @@ def _extend(session: Session, key: Key, chart: ActivatedChart, consent: str | No
 def copy_consents(session: Session, key: Key, chart: ActivatedChart, consents: Sequence[answers.Consent]) -> None:
     """Extend earlier consents, which the patient has seen and confirmed, to a chart."""
     patient = parse_did(chart.patient)
-    copies = [Grant(_to_sign(each.provision), None, patient, dated=f"{each.made_at.date()}") for each in consents]
-    commit_each(session, key, session.open(key), "consent.grant", copies)
+    if any(map(_belongs_to_one_chart, (each.provision for each in consents))):
+        raise CareTraceError("node.bad_answer", "the node offers to copy a consent that belongs to one chart")
+    copies = [
+        Grant(provision_to_sign(each.provision), None, patient, dated=f"{each.made_at.date()}") for each in consents
+    ]
+    commit_each(session, key, session.open(key), copies)
 
 
 def revoke_copies(session: Session, key: Key) -> list[str]:
@@ -66,26 +71,34 @@ def revoke_copies(session: Session, key: Key) -> list[str]:
         charts = [each for each in fetch_own_charts(session, encode_did(key.did)).activated if each.to_revoke]
         for chart in charts:
             revocations = [Revoke(IdKind.CONSENT.parse(each)) for each in chart.to_revoke]
-            commit_each(session, key, session.open(key), "consent.revoke", revocations)
+            commit_each(session, key, session.open(key), revocations)
     except CareTraceError as error:
         return [f"if the consent covers a chart at another hospital, that hospital ends it there ({error.code})"]
     return [f"it has also ended for your chart at {each.member}" for each in charts]
 
 
-def _to_sign(shown: answers.Provision) -> Provision:
-    if shown.tags or shown.records or shown.care_teams or shown.studies:
-        raise CareTraceError("node.bad_answer", "the node offers to copy a consent that belongs to one chart")
+def _belongs_to_one_chart(shown: answers.Provision) -> bool:
+    is_own = shown.tags or shown.records or shown.care_teams or shown.studies
+    return bool(is_own) or any(map(_belongs_to_one_chart, shown.provisions))
+
+
+def provision_to_sign(shown: answers.Provision) -> Provision:
+    """Return the provision that a node has shown, in the ledger's form."""
     return Provision(
         effect="permit" if shown.effect == "permit" else "deny",
         period=Period(_seconds(shown.period.start_at), _seconds(shown.period.end_at)),
         practitioners=tuple(map(parse_did, shown.practitioners)),
         members=tuple(shown.members),
         roles=tuple(shown.roles),
+        care_teams=tuple(map(IdKind.TEAM.parse, shown.care_teams)),
+        studies=tuple(map(IdKind.STUDY.parse, shown.studies)),
+        tags=tuple(map(from_hex, shown.tags)),
+        records=tuple(map(IdKind.RECORD.parse, shown.records)),
         actions=tuple(shown.actions),
         purposes=tuple(shown.purposes),
         categories=tuple(shown.categories),
         days=Period(_day(shown.days.start), _day(shown.days.end)),
-        provisions=tuple(map(_to_sign, shown.provisions)),
+        provisions=tuple(map(provision_to_sign, shown.provisions)),
     )
 
 

@@ -30,7 +30,7 @@ import msgspec
 from caretrace.keys.did import encode_did
 from caretrace.keys.private_file import sync_folder, write_private
 from caretrace.protocol.codec import DecodeError, Value
-from caretrace.protocol.consent import Exclude, Grant, Period
+from caretrace.protocol.consent import Exclude, Grant, Period, at_height
 from caretrace.protocol.people import Delegate, EndDelegation
 from caretrace.protocol.transaction import Transaction, decode_transaction, is_lasting
 
@@ -242,8 +242,8 @@ def _is_same_signer(earlier: OutboxEntry, new: OutboxEntry) -> bool:
 
 def _is_same(earlier: OutboxEntry, new: OutboxEntry) -> bool:
     """Return whether two transactions come from the same command, although a relative ``--until`` has moved."""
-    first = earlier.call
-    second = new.call
+    first = at_height(earlier.call, 0)
+    second = at_height(new.call, 0)
     if not isinstance(first, Grant | Exclude) or not isinstance(second, Grant | Exclude):
         return type(first) is type(second) and first == second
 

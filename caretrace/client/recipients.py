@@ -4,7 +4,8 @@
 
 A *recipient* or *actor* is whom a provision names: a DID, a member, a role such as ``south/nurse``, a care team or a
 study. A patient who revokes may believe that nobody there can read any more. So the result also lists the other
-*grounds* that may remain, such as a treatment. ``restrictions`` makes sure that no consent is missed.
+*grounds* that may remain, such as a treatment. ``restrictions`` makes sure that no consent is missed. From
+protocol version 9 on, a *stop* comes first, which also refuses the grants that are still on their way.
 """
 
 from collections.abc import Iterator
@@ -23,15 +24,15 @@ from caretrace.client.receipts import Receipt
 from caretrace.client.restrictions import await_revocations, confirming_list
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
-from caretrace.client.writing import sending_through_outbox
-from caretrace.keys.did import is_did
+from caretrace.client.writing import commit_each, sending_through_outbox
+from caretrace.keys.did import encode_did, is_did, parse_did
 from caretrace.operations.consent import CARE_TEAM, CONSENTS, OneTeam
 from caretrace.operations.emergency import EMERGENCIES, EmergenciesQuestion
 from caretrace.operations.operation import OfPatient
 from caretrace.operations.people import OfPerson
 from caretrace.operations.study import RESEARCH, STUDY, OneStudy
 from caretrace.operations.treatment import TREATMENTS
-from caretrace.protocol.consent import Revoke
+from caretrace.protocol.consent import STOPS_SINCE, ConsentRevoked, Revoke, StopSharing
 from caretrace.protocol.ids import IdKind
 
 EVERYONE = "*"
@@ -77,6 +78,8 @@ def revoke_consents_to(session: Session, to: str, *, patient: str | None, signer
         session=session, key=key, patient=did, recipient=recipient, is_delegate=represented is not None
     )
     with confirming_list(session, revocation.revoke_listed, revocation.describe):
+        if session.status.protocol.version >= STOPS_SINCE:
+            revocation.stop()
         revocation.revoke_listed()
     for note in revocation.notes:
         session.feedback.note(note)
@@ -117,6 +120,18 @@ class _Revocation:
     kept: dict[str, list[Consent]] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
 
+    def stop(self) -> None:
+        """Stop the recipient in each chart. That also covers the grants that no node lists yet."""
+        charts = self._list_charts()
+        stops = [_stop_of(self.recipient, None if chart == encode_did(self.key.did) else chart) for chart in charts]
+        receipts = commit_each(self.session, self.key, self.session.open(self.key), stops)
+        for chart, receipt in zip(charts, receipts, strict=True):
+            ids = {IdKind.CONSENT.id(event.consent) for event in receipt.events_of(ConsentRevoked)}
+            page, _ = call_operation(self.session, CONSENTS, OfPatient(chart))
+            ended = [consent for consent in page.consents if consent.id in ids]
+            self.ended += ended
+            self.receipts += [receipt] * len(ended)
+
     def revoke_listed(self) -> None:
         """List the consents in force, and end those to the recipient."""
         session = self.session
@@ -153,6 +168,16 @@ class _Revocation:
         apart = [chart.member for chart in own.charts if chart.status in ("claimed", "linked")]
         self.notes = [f"you have another account at {member}: repeat this with its key" for member in apart]
         return [self.patient, *(chart.patient for chart in own.activated)]
+
+
+def _stop_of(recipient: str, chart: str | None) -> StopSharing:
+    patient = parse_did(chart) if chart else None
+    if is_did(recipient):
+        return StopSharing(parse_did(recipient), None, patient)
+    for kind in (IdKind.TEAM, IdKind.STUDY):
+        if kind.is_id(recipient):
+            return StopSharing(kind.parse(recipient), None, patient)
+    return StopSharing(None, recipient, patient)
 
 
 def find_wider_consents(session: Session, patient: str, consent_id: str) -> list[Consent]:

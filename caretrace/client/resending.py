@@ -44,7 +44,7 @@ from caretrace.keys.did import encode_did
 from caretrace.keys.keyfile import KeyFileError
 from caretrace.operations.consent import CONSENT
 from caretrace.protocol.codec import Value
-from caretrace.protocol.consent import ChangeCareTeam, EndExclusion, Exclude, Grant, Provision, Revoke
+from caretrace.protocol.consent import ChangeCareTeam, EndExclusion, Exclude, Grant, GrantAtHeight, Provision, Revoke
 from caretrace.protocol.epochs import EpochError
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.people import Delegate, EndDelegation, RevokePractitioner
@@ -278,7 +278,7 @@ class OutboxSender:
 
 def _made_by(entry: OutboxEntry) -> str:
     """Return the id of the consent or exclusion that a transaction makes; empty for other transactions."""
-    kinds: dict[type[Value], IdKind] = {Grant: IdKind.CONSENT, Exclude: IdKind.EXCLUSION}
+    kinds: dict[type[Value], IdKind] = {Grant: IdKind.CONSENT, GrantAtHeight: IdKind.CONSENT, Exclude: IdKind.EXCLUSION}
     kind = kinds.get(type(entry.call))
     return kind.id(derived_id(entry.transaction.id)) if kind else ""
 

@@ -33,6 +33,7 @@ from msgspec.structs import replace
 from caretrace.answers.status import MAY_YET_OPEN
 from caretrace.client.dropped_restrictions import remember_restriction
 from caretrace.client.errors import CareTraceError, Exit, exit_for
+from caretrace.client.lookup import fetch_current_status
 from caretrace.client.outbox import Outbox, OutboxEntry, new_sortable_entry_name
 from caretrace.client.receipts import Receipt, fetch_receipt
 from caretrace.client.resending import (
@@ -50,6 +51,8 @@ from caretrace.client.times import rfc3339_from_ms
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import Value
+from caretrace.protocol.consent import STOPS_SINCE, AnswerRequest, Grant, at_height
+from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.emergency import OpenEmergency
 from caretrace.protocol.refusals import explain, hint_of_call
 from caretrace.protocol.signatures import public_key_of
@@ -178,8 +181,15 @@ def _finished(entry: OutboxEntry) -> OutboxEntry | None:
     return replace(entry, state="done", decided_s=int(time.time()))
 
 
+def _with_known_height(session: Session, payload: Value) -> Value:
+    """Let a new grant name the node's newest block. The outbox signs it again unchanged, so no stop is overtaken."""
+    if isinstance(payload, Grant | AnswerRequest) and session.status.protocol.version >= STOPS_SINCE:
+        return at_height(payload, fetch_current_status(session).height)
+    return payload
+
+
 def _sign(session: Session, key: Key | None, payload: Value, *, sponsored: bool) -> OutboxEntry:
-    envelope = sign(session, key, payload, sponsored=sponsored)
+    envelope = sign(session, key, _with_known_height(session, payload), sponsored=sponsored)
     signer = encode_did(key.did) if key else ""
     awaited_until_s = math.ceil(time.time() + session.timeout_s)
     return OutboxEntry(
@@ -295,10 +305,8 @@ def sign_and_send(session: Session, key: Key, seeds: Sequence[bytes], method: st
     return transaction_id(body).hex()
 
 
-def commit_each(
-    session: Session, key: Key, secrets: Mapping[str, bytes], method: str, payloads: Sequence[Value]
-) -> list[Receipt]:
-    """Sign several payloads of one method with decrypted keys, send them all, and wait for each in order.
+def commit_each(session: Session, key: Key, secrets: Mapping[str, bytes], payloads: Sequence[Value]) -> list[Receipt]:
+    """Sign several payloads with decrypted keys, send them all, and wait for each in order.
 
     Raises:
         CareTraceError: as for ``commit``, for the first that fails; the others may be committed.
@@ -311,7 +319,10 @@ def commit_each(
             started = time.monotonic()
             return [await_commit(session, transaction, started) for transaction in transactions]
     payer = session.member_of(encode_did(key.did))
-    bodies = [encode_transaction_body(session, payer, [key.signing_key], method, arguments) for arguments in payloads]
+    calls = [_with_known_height(session, each) for each in payloads]
+    bodies = [
+        encode_transaction_body(session, payer, [key.signing_key], DECLARED[type(each)].name, each) for each in calls
+    ]
     started = time.monotonic()
     for body in bodies:
         send(session, body, [sign_body(body, secrets["signing"])])

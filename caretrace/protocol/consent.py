@@ -302,7 +302,9 @@ class AnswerRequestAtHeight(AnswerRequest, frozen=True):
 def at_height(payload: Value, height: int) -> Value:
     """Return a grant or an answer in the form that names the newest block that its signer knew. Keep anything else."""
     if isinstance(payload, Grant):
-        return GrantAtHeight(**msgspec.structs.asdict(payload) | {"known_height": height})
+        return GrantAtHeight(
+            payload.provision, payload.uses, payload.patient, payload.records_max, payload.dated, height
+        )
     if isinstance(payload, AnswerRequest):
         return AnswerRequestAtHeight(payload.request, payload.grant, height)
     return payload

@@ -94,6 +94,7 @@ STATE_KEYS: dict[str, tuple[IdKind | str, ...]] = {
     "delegation": (_PERSON, _PERSON),
     "evidence": (IdKind.EVIDENCE,),
     "exclusion": (IdKind.EXCLUSION,),
+    "grant-term": (IdKind.CONSENT,),
     "holders": (IdKind.RECORD,),
     "member": (_NAME,),
     "members": (),
@@ -104,6 +105,7 @@ STATE_KEYS: dict[str, tuple[IdKind | str, ...]] = {
     "research-rule": (_PERSON,),
     "sealed-rule": (_PERSON,),
     "study": (IdKind.STUDY,),
+    "term": (IdKind.CONSENT,),
     "uses": (IdKind.CONSENT, _PERSON),
     "validators": (),
 }

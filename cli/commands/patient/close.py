@@ -135,7 +135,7 @@ def _close_chart(session: Session, key: Key, did: str, ward: bytes | None) -> Js
     """Close one chart and request its erasure. Return the exclusion and the records."""
     secrets = session.open(key)
     if (exclusion := _closing_exclusion(session, did)) is None:
-        (made,) = commit_each(session, key, secrets, "consent.exclude", [Exclude(CLOSING, True, ward)])
+        (made,) = commit_each(session, key, secrets, [Exclude(CLOSING, True, ward)])
         exclusion = IdKind.EXCLUSION.id(made.event(ExclusionSet).exclusion)
     erased = list[str]()
     closed = set[str]()
@@ -146,7 +146,7 @@ def _close_chart(session: Session, key: Key, did: str, ward: bytes | None) -> Js
             closed |= _closed_to(session, key, some) if ward else set()
             asked = [each for each in some if each not in closed]
             calls = [RequestErasure(IdKind.RECORD.parse(each)) for each in asked]
-            commit_each(session, key, secrets, "record.request_erasure", calls)
+            commit_each(session, key, secrets, calls)
             erased += asked
     fields: Json = {"patient": did, "exclusion": exclusion, "erasures": erased}
     if ward and (closed or list_records(session, did).is_withheld):

@@ -314,8 +314,8 @@ def appoint_delegate(
     """Let somebody act for a patient: a parent for a child, a daughter for her father.
 
     Delegates sign with their own key, as in consent grant --patient pia --as dora, and every trail shows who acted for
-    whom. A new delegation replaces an earlier one for the same person. Consents that a delegate has granted stay in
-    force when the delegation ends.
+    whom. A new delegation replaces an earlier one for the same person. Consents that a delegate grants end with the
+    delegation. Before protocol version 9, they outlast its expiry.
     """
     arguments = Delegate(
         parse_did(find_did(session, delegate_name, by_whole_name=False)), tuple(dict.fromkeys(scopes)), until_s
@@ -340,9 +340,16 @@ def _delegated(committed: Receipt) -> dict[str, Any]:
 @click.option("--patient", "patient_name", metavar="PATIENT", required=True, help="The patient.")
 @click.option("--to", "delegate_name", metavar="WHO", required=True, help="Who acts.")
 @click.option("--as", "who", metavar="NAME", help="Who signs: the patient, or the delegate.  [the patient]")
+@click.option("--keep-consents", is_flag=True, help="Leave the delegate's consents from before protocol version 9.")
 @with_revocation_session
-def end_delegation(session: Session, patient_name: str, delegate_name: str, who: str | None) -> CommandResult:
-    """End a delegation at once, and list the consents that the delegate has granted, because they stay in force."""
+def end_delegation(
+    session: Session, patient_name: str, delegate_name: str, who: str | None, keep_consents: bool
+) -> CommandResult:
+    """End a delegation at once, and the consents that the delegate has granted.
+
+    The command lists them, and consent keep signs one again as your own. Exclusions stay. A guardian's consents last
+    90 days longer. Those from before protocol version 9 stay until somebody revokes them.
+    """
     patient = find_did(session, patient_name)
     delegate = find_did(session, delegate_name, by_whole_name=False)
     who = who or patient_name
@@ -358,6 +365,11 @@ def end_delegation(session: Session, patient_name: str, delegate_name: str, who:
     ended = replace(ended, note=f"{ended.note}\n{uncovered}".strip())
     if encode_did(key.did) != patient:
         return ended  # A former delegate may no longer see the patient's consents.
+    if session.waits:
+        # Imported late: few commands need it.
+        from cli.commands.consent.delegated import end_consents_of_delegate
+
+        ended = end_consents_of_delegate(session, ended, key, delegate, keeps_older=keep_consents)
     return with_consents_left_by_delegate(session, ended, patient, delegate, f"--as {shlex.quote(key.name)}")
 
 
@@ -534,8 +546,8 @@ def _appointed(committed: Receipt) -> dict[str, Any]:
 def end_guardianship(session: Session, patient_name: str, guardian: str) -> CommandResult:
     """End a guardian's rights, for the node's member. Each of the two hospitals that attested the guardian can do this.
 
-    The patient and the guardian use patient end-delegation instead. The guardian's consents and exclusions stay in
-    force. The command lists them, and says how to end each.
+    The patient and the guardian use patient end-delegation instead. The guardian's exclusions stay in force, and their
+    consents for 90 days, or without an end if they are older than protocol version 9. The command lists them.
 
     Once your EHR has reported a patient's death, this also ends the rights of a delegate whom the patient had chosen.
     That needs protocol version 6, and nobody can end that delegate's exclusions.

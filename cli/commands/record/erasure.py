@@ -164,9 +164,7 @@ def erase_record(
 
     def request_erasure(of: list[str]) -> None:
         calls = [RequestErasure(IdKind.RECORD.parse(version)) for version in of]
-        for version, receipt in zip(
-            of, commit_each(session, key, secrets, "record.request_erasure", calls), strict=True
-        ):
+        for version, receipt in zip(of, commit_each(session, key, secrets, calls), strict=True):
             rows.append({"record": version, "transaction": receipt.transaction, "height": receipt.height})
 
     def erase_new_versions() -> None:

@@ -512,7 +512,7 @@ def revoke_record_copy(session: Session, record_id: str, member: str, who: str |
                 "transaction": receipt.proven.transaction.id.hex(),
                 "height": receipt.proven.header.height,
             }
-            for receipt in commit_each(session, key, session.open(key), "record.take_back", calls)
+            for receipt in commit_each(session, key, session.open(key), calls)
         )
 
     with confirming_list(session, lambda: take_back(list_copies()), lambda: "The known copies are taken back."):

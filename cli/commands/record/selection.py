@@ -42,7 +42,7 @@ class RecordSelection:
 
     def describe_limits(self) -> str:
         """Say what the reader's grants cover, if that is less than was asked for."""
-        # With genetics, each break-glass access would have the note.
+        # With genetics, each usual consent would have the note.
         return describe_limits(self.listed.limits, self.categories or {*EMERGENCY_CATEGORIES}, has_matches=False)
 
     def notes(self) -> list[str]:

@@ -181,9 +181,9 @@ def _pull(session: Session, key: Key, opened: Mapping[str, bytes], found: str) -
     from node.hospital.research.encrypted_rules import decrypt_participant_list
 
     study = IdKind.STUDY.parse(found)
-    first = commit_each(session, key, opened, "study.pull", [PullCohort(study, 0)])
+    first = commit_each(session, key, opened, [PullCohort(study, 0)])
     more = [PullCohort(study, page) for page in range(1, first[0].event(CohortPulled).pages)]
-    pages = first + commit_each(session, key, opened, "study.pull", more)
+    pages = first + commit_each(session, key, opened, more)
     named = [patient for page in pages for patient in page.event(CohortPulled).patients]
     if not supports_encrypted_rules(session):
         return _Cohort(pages, named, {}, [])
@@ -236,10 +236,10 @@ def return_results(
         )
         for each in cohort.named
     ]
-    done = commit_each(session, key, opened, "study.return_results", calls)
+    done = commit_each(session, key, opened, calls)
     if cohort.unnamed:
         sealed = _without_names(cohort.unnamed, place.encode(), study, digest)
-        done += commit_each(session, key, opened, "study.return_results/2", sealed)
+        done += commit_each(session, key, opened, sealed)
     fields = {
         "study": found,
         "sha256": digest.hex(),

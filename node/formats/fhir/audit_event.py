@@ -45,6 +45,7 @@ _INTERACTIONS: dict[str, tuple[str, str, str | None]] = {
     "grant": ("create", "C", "PatientCreate"),
     "exclude": ("create", "C", "PatientCreate"),
     "revoke": ("update", "U", "PatientUpdate"),
+    "stop-sharing": ("update", "U", "PatientUpdate"),
     "end-exclusion": ("update", "U", "PatientUpdate"),
 }
 _OTHER = ("operation", "E", None)

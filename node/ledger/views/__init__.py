@@ -9,6 +9,7 @@ The others derive what the state does not store. None of them is a ledger rule.
 * Who may see what: ``delegates`` for a delegate from whom something is hidden, ``roles`` for a reader's role,
   ``limits`` and ``ended_access`` for a practitioner's grants.
 * Consents: ``consent_status`` says whether one can permit anything now, and ``activations`` which charts have copies.
+  ``guardian_grants`` finds those that end soon because a guardianship is over.
 * Trails: ``decisions`` finds who has really decided, ``disclosure`` the permits of disclosed records, and
   ``reopenings`` the periods that may be lost.
 * Studies: ``study_consents``, ``study_withdrawals``, ``study_exports`` and ``study_history``.

@@ -16,7 +16,7 @@ from caretrace.protocol.consent import ALWAYS, Provision
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.people import AppointGuardian
 from node.ledger.contracts.access_decisions import applicable_consents
-from node.ledger.contracts.entries import CONSENTS, PEOPLE, ConsentEntry, Patient
+from node.ledger.contracts.entries import CONSENTS, GRANT_TERMS, PEOPLE, ConsentEntry, Patient
 from node.ledger.contracts.policy import PolicyRequest
 from node.ledger.contracts.signers import (
     ACTIVATION_END_S,
@@ -82,7 +82,8 @@ def compare_consents(state: StateReader, chart: bytes, account: bytes, time_s: i
     for consent, entry in unexpired_grants(state, account, time_s).items():
         if entry.ended_ms is not None:
             revoked_ms[entry.provision] = max(entry.ended_ms, revoked_ms.get(entry.provision, 0))
-        elif _is_copyable(entry):
+        # A copy would not end with the delegation.
+        elif _is_copyable(entry) and not GRANT_TERMS.get(state, consent):
             in_force.setdefault(entry.provision, consent)
         else:
             found.uncopyable.append(consent)

@@ -5,7 +5,7 @@ When a consent is revoked, her own program or that hospital revokes the copy. Th
 """
 
 from caretrace.answers.access_log import CopiedDecision
-from caretrace.protocol.consent import ConsentRevoked
+from caretrace.protocol.consent import ConsentRevoked, SharingStopped
 from caretrace.protocol.declaring import StateReader
 from node.ledger.contracts.entries import ConsentEntry
 from node.ledger.contracts.signers import was_activated_by
@@ -45,7 +45,7 @@ def find_copied_revocation(ledger: LedgerReader, copy: ConsentEntry, head_height
         ledger, original, head_height, after=after, is_newest_first=True
     ):
         event = outcome.events[0]
-        if outcome.code == "ok" and isinstance(event, ConsentRevoked):
+        if outcome.code == "ok" and isinstance(event, ConsentRevoked | SharingStopped):
             entry = next(trail_entries_of_outcome(ledger, height, index, time_ms, outcome))
             found.actor = entry.actor
             found.is_patient = event.delegate is None

@@ -4,6 +4,7 @@
 |---|---|
 | ``p`` | a patient |
 | ``g`` | a person, and a patient who has named them: in a consent, in a care team, or as a delegate |
+| ``w`` | a patient, and a delegate whose grants end with the delegation |
 | ``r`` | a member, and a record that it has held |
 | ``b`` | a member, and the height of a block that may concern it |
 | ``e`` | the height of a block, and a patient whose research choices or hospital it has changed |
@@ -51,6 +52,7 @@ from node.ledger.contracts.consent import CARE_TEAM_LISTS, CARE_TEAMS
 from node.ledger.contracts.entries import (
     CONSENTS,
     CUSTODIANS,
+    GRANT_TERMS,
     PEOPLE,
     RECORDS,
     ConsentEntry,
@@ -75,6 +77,7 @@ THREAD_WAIT_S = 0.5
 CATCH_UP_TURNS = 12
 _PATIENTS = b"p"
 _GRANTEES = b"g"
+_TERMS = b"w"
 _RECORDS = b"r"
 _BLOCKS = b"b"
 _RESEARCH = b"e"
@@ -128,6 +131,10 @@ class LedgerIndex:
     def list_patients(self, after: bytes | None = None) -> Iterator[bytes]:
         """Yield the DIDs of all patients, in order."""
         return self._list_keys(_PATIENTS, after)
+
+    def list_granting_delegates(self) -> Iterator[tuple[bytes, bytes]]:
+        """Yield each patient and delegate who has made a grant that ends with the delegation."""
+        return ((key[:32], key[32:]) for key in self._list_keys(_TERMS))
 
     def list_records(self, member: str, after: bytes | None = None) -> Iterator[bytes]:
         """Yield the records that a member or one of its predecessors has ever held, in order."""
@@ -434,7 +441,7 @@ def _keys_of_event(ledger: Ledger, event: Event) -> Iterable[bytes]:
         case RecordHeld():
             return [_member_prefix(_RECORDS, event.member) + event.record]
         case ConsentGranted():
-            return _grantee_keys(event.patient, _named_in(CONSENTS.get(ledger.state, event.consent)))
+            return _keys_of_consent(ledger.state, event.consent, CONSENTS.get(ledger.state, event.consent))
         case CareTeamChanged():
             return _grantee_keys(event.patient, event.joining)
         case DelegationMade() | GuardianAppointed():
@@ -455,8 +462,8 @@ def _keys_of_patient(state: StateReader, patient: Patient) -> Iterator[bytes]:
     yield from _grantee_keys(did, DELEGATES.get(state, did))
     for team in filter(None, (CARE_TEAMS.get(state, each) for each in CARE_TEAM_LISTS.get(state, did))):
         yield from _grantee_keys(did, team.practitioners)
-    for _, consent in walk_linked_list(patient.newest_consent, partial(CONSENTS.get, state), sys.maxsize):
-        yield from _grantee_keys(did, _named_in(consent))
+    for consent, rule in walk_linked_list(patient.newest_consent, partial(CONSENTS.get, state), sys.maxsize):
+        yield from _keys_of_consent(state, consent, rule)
     for record, entry in walk_linked_list(patient.newest_record, partial(RECORDS.get, state), sys.maxsize):
         yield from (
             _member_prefix(_RECORDS, each.member) + record for each in load_holders(state, record, entry).holders
@@ -467,10 +474,11 @@ def _grantee_keys(patient: bytes, people: Iterable[bytes]) -> list[bytes]:
     return [_GRANTEES + did + patient for did in people]
 
 
-def _named_in(consent: ConsentEntry | None) -> tuple[bytes, ...]:
-    if consent is None or consent.ended_ms is not None or consent.is_exclusion:
-        return ()
-    return consent.provision.practitioners
+def _keys_of_consent(state: StateReader, consent: bytes, entry: ConsentEntry | None) -> list[bytes]:
+    if entry is None or entry.ended_ms is not None or entry.is_exclusion:
+        return []
+    terms = [_TERMS + entry.patient + entry.delegate] if entry.delegate and GRANT_TERMS.get(state, consent) else []
+    return terms + _grantee_keys(entry.patient, entry.provision.practitioners)
 
 
 def _add_parties(state: StateReader, event: Event, members: set[str | None], people: set[bytes]) -> None:

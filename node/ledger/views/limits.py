@@ -1,5 +1,7 @@
 """Shows how a practitioner's grants limit a chart."""
 
+from msgspec import UNSET
+
 from caretrace.answers.limits import GrantedRecords, LimitedChart
 from caretrace.protocol.consent import format_day_number
 from node.ledger.views.access import PractitionerChartRights
@@ -18,4 +20,5 @@ def show_limits(rights: PractitionerChartRights, member: str) -> tuple[LimitedCh
     )
     if not grants or any(grant.has_whole_categories and not grant.categories for grant in grants):
         return ()
-    return (LimitedChart(member=member, grants=grants),)
+    closes_genetics = rights.is_emergency and rights.scope is not None and "genetics" not in rights.scope
+    return (LimitedChart(member=member, grants=grants, closes_genetics=closes_genetics or UNSET),)

@@ -11,7 +11,7 @@ from node.formats.fhir.search import CATEGORY_OF, DOCUMENT
 def searched_categories(kind: str, category_parameter: str) -> set[str]:
     """Return the categories in which the matches of a search usually are."""
     if kind == DOCUMENT:
-        return {*EMERGENCY_CATEGORIES}  # With genetics, each break-glass access would have the note.
+        return {*EMERGENCY_CATEGORIES}  # With genetics, each usual consent would have the note.
     if kind in CATEGORY_OF:
         named = {token.rpartition("|")[2] for token in category_parameter.split(",")}
         if named <= CATEGORIES.keys():

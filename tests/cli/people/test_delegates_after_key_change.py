@@ -50,8 +50,8 @@ def test_a_child_who_takes_new_keys_sees_who_may_still_act_and_ends_it(family: O
     assert (delegation["delegate"], delegation["scopes"]) == (did(family, "dora"), ["read", "consent"])
     assert (consent["delegate"], consent["to"]) == (did(family, "dora"), [did(family, "ben")])
     assert recovery["parties"] == [did(family, "dora"), did(family, "emil")]
-    end(family, delegation)
     end(family, consent)
+    end(family, delegation)
     end(family, recovery, "ben", "emil")
     after = family.ask("key", "rotate", "pia", "--node", "north")["still_acting"]
     assert (after["delegates"], after["consents"]) == ([], [])
@@ -64,14 +64,14 @@ def test_a_terminal_shows_commands_that_can_be_copied_to_end_each_right(family: 
     commands = [line for line in screen.splitlines() if line.startswith("  caretrace ")]
     assert len(commands) == 3
     assert "\nben may still use c-" in screen
-    for command in commands:
+    for command in reversed(commands):  # The end of the delegation would end its consent too.
         end(family, {"end_with": command}, "ben", "emil")
 
 
-def test_who_ends_a_delegation_sees_what_the_delegate_has_granted_and_ends_it(family: Operated) -> None:
+def test_who_leaves_a_delegates_older_consents_sees_them_and_can_end_them(family: Operated) -> None:
     ending = ("patient", "end-delegation", "--patient", "pia", "--to", "dora", "--as", "pia", "--node", "north")
 
-    (granted,) = family.ask(*ending)["still_granted"]
+    (granted,) = family.ask(*ending, "--keep-consents")["still_granted"]
 
     assert (granted["delegate"], granted["to"]) == (did(family, "dora"), [did(family, "ben")])
     end(family, granted)

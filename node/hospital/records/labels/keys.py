@@ -12,7 +12,7 @@ import trio
 from nacl.utils import random
 from typing_extensions import override
 
-from caretrace.protocol.consent import EndExclusion, Revoke
+from caretrace.protocol.consent import ConsentRevoked, EndExclusion, Revoke
 from caretrace.protocol.record import RequestErasure
 from caretrace.protocol.transaction import calls_of
 from node.hospital.member.context import MemberContext
@@ -135,6 +135,7 @@ class LabelKeyStore(Worker[bytes]):
         """Yield the patients of erasures and of ended rules: one may have had a patient's last label."""
         for transaction in calls_of(block.transactions, RequestErasure, Revoke, EndExclusion):
             yield from self._patient_of(transaction.arguments)
+        yield from (event.patient for _, event in block.events("consent.stop") if isinstance(event, ConsentRevoked))
 
     def _patient_of(self, ending: RequestErasure | Revoke | EndExclusion) -> set[bytes]:
         state = self._context.state

@@ -12,7 +12,7 @@ from functools import partial
 from typing_extensions import override
 
 from caretrace.protocol.consent import ConsentRevoked, ExclusionSet, Provision
-from caretrace.protocol.people import DelegationMade, GuardianAppointed
+from caretrace.protocol.people import DelegationEnded, DelegationMade, GuardianAppointed, GuardianshipEnded
 from caretrace.protocol.record import DestroyedRecord, HoldRecord, RecordAmended
 from caretrace.protocol.transaction import calls_of
 from node.hospital.member.context import MemberContext
@@ -31,8 +31,14 @@ from node.ledger.contracts.record_state import holder_entries_of, load_holders
 from node.ledger.views.rendering import walk_linked_list
 
 # A correction can add a label, and a delegate's exclusions limit the consents that this delegate has given.
-_RESTRICTING_METHODS = ("consent.revoke", "consent.exclude", "record.amend", "identity.delegate", "identity.appoint")
-_RESTRICTING_EVENTS = (ConsentRevoked, ExclusionSet, RecordAmended, DelegationMade, GuardianAppointed)
+_RESTRICTING_METHODS = (
+    *("consent.revoke", "consent.stop", "consent.exclude", "record.amend"),
+    *("identity.delegate", "identity.appoint", "identity.end_"),
+)
+_RESTRICTING_EVENTS = (
+    *(ConsentRevoked, ExclusionSet, RecordAmended),
+    *(DelegationMade, GuardianAppointed, DelegationEnded, GuardianshipEnded),
+)
 
 
 class CopyConsentWorker(RowFollowingWorker):

@@ -147,6 +147,7 @@ class Person:
     activated: dict[str, str] = field(default_factory=dict)
     """The charts that the person has added to the account by letter."""
     consent: str = ""
+    is_consent_by_relative: bool = False
     exclusions: list[Exclusion] = field(default_factory=list)
     objections: set[str] = field(default_factory=set)
     withheld_at: set[str] = field(default_factory=set)

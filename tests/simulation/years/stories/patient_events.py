@@ -74,7 +74,8 @@ def _may_activate(s: Scene) -> bool:
     is_matched = s.has_fhir and s.at in person.treated_at and person.home in person.matches_of(s.at)
     is_in_doubt = person.objections or person.undecided or person.reviews or s.world.broken_nodes
     is_outside = is_adult_with_key(s) and s.at not in (*person.keys, *person.activated)
-    return is_outside and is_matched and not is_in_doubt and not person.has_left(person.home)
+    is_delegated = person.consent and person.is_consent_by_relative
+    return is_outside and is_matched and not (is_in_doubt or is_delegated or person.has_left(person.home))
 
 
 @event(when=_may_activate, weight=60)
@@ -114,7 +115,14 @@ async def recover_at_desk(s: Scene) -> None:
 @event(when=lambda s: s.key and not s.person.consent, weight=5)
 async def grant(s: Scene) -> None:
     """{s.person} lets east's physicians read"""
-    made = await s.choose(f"consent grant --patient {s.key.did} --to east/physician --purpose TREAT")
+    command = f"consent grant --patient {s.key.did} --to east/physician --purpose TREAT"
+    # A relative's consent covers neither an activated chart nor what is hidden from him.
+    may_delegate = s.person.has_relative and not (s.person.is_child or s.person.activated or s.person.exclusions)
+    s.person.is_consent_by_relative = bool(may_delegate) and len(s.person.keys) == 1 and s.maybe("through the relative")
+    if s.person.is_consent_by_relative:
+        made = await s.town.do(f"{command} --as paul", "west", "paul")
+    else:
+        made = await s.choose(command)
     s.person.consent = made["consent"]
     s.person.files_at_east.add(s.key.did)
     s.person.asked_by.add(Asker.PHYSICIAN)
@@ -124,7 +132,8 @@ async def grant(s: Scene) -> None:
 @event(when=lambda s: s.person.consent, weight=3)
 async def revoke(s: Scene) -> None:
     """{s.person} revokes the consent"""
-    await s.choose(f"consent revoke {s.person.consent}")
+    is_stop = not s.world.broken_nodes and s.maybe("by stopping east")
+    await s.choose(f"consent revoke {f'--patient {s.key.did} --to east' if is_stop else s.person.consent}")
     s.person.consent = ""
 
 
@@ -186,7 +195,7 @@ async def relative_named(s: Scene, name: str, hospital: str = "west") -> str:
 @event(when=lambda s: is_adult_with_key(s) and not s.person.has_relative, weight=3)
 async def delegate(s: Scene) -> None:
     """{s.person} lets a relative read"""
-    await s.choose(f"patient delegate --to {await relative_named(s, 'paul')} --scope read --until 365d")
+    await s.choose(f"patient delegate --to {await relative_named(s, 'paul')} --scope read --scope consent --until 365d")
     s.person.has_relative = True
     s.person.asked_by.add(Asker.RELATIVE)
     _open_again(s, s.person.keys)
@@ -197,6 +206,8 @@ async def end_delegation(s: Scene) -> None:
     """{s.person} ends the relative's right to read"""
     await s.choose(f"patient end-delegation --patient {s.key.did} --to paul")
     s.person.has_relative = False
+    if s.person.is_consent_by_relative:
+        s.person.consent = ""
 
 
 @event(when=lambda s: s.at not in (*s.person.keys, *s.person.activated, *s.person.objections), weight=2)
