@@ -18,10 +18,11 @@ class AccessLine(TrailLine, kw_only=True):
     """An access in an audit trail, with its result, such as ``permitted``, ``served`` or ``denied``, in ``state``.
 
     It stands for ``count`` equal entries since the time ``first``. ``why`` is the code for a permit that was
-    ``not-served``.
+    ``not-served``. ``categories`` has all of a record that has several.
     """
 
     state: str
+    categories: Omittable[list[str]] = UNSET
     why: Omittable[str] = UNSET
     unreachable_since: Omittable[Time] = UNSET
     count: int

@@ -87,6 +87,7 @@ from node.ledger.contracts.policy import (
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record_classes import AccessDecisionCache
 from node.ledger.contracts.record_state import (
+    KINDS,
     is_blocked_by_erasure,
     legal_hold_access_end_s,
     load_holders,
@@ -125,6 +126,12 @@ def mark_if_study_export(line: TrailLine, patient: str | None = None) -> TrailLi
     return replace(line, action=EXPORT_ACTION, patient=patient, purpose=STUDY_PURPOSE) if is_export else line
 
 
+def show_several_categories(state: StateReader, record: str | None) -> Omittable[list[str]]:
+    """Return the categories of a record, unless its main one says it all."""
+    kinds = KINDS.get(state, IdKind.RECORD.parse(record)) if record else None
+    return [*kinds.categories] if kinds and len(kinds.categories) > 1 else UNSET
+
+
 class AccessHistory:
     """Collects the entries of a trail, oldest first, with the result of each request."""
 
@@ -144,6 +151,7 @@ class AccessHistory:
             return
         state, why, since = self._result(entry)
         line = AccessLine(**asdict(entry), state=state, why=why, unreachable_since=since, count=1, first=entry.time)
+        line.categories = show_several_categories(self._state, entry.record)
         same = tuple(getattr(line, name) or None for name in SAME) if self._is_folded else len(self._lines)
         before = self._lines.pop(same, None)
         if before is not None:

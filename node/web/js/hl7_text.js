@@ -109,6 +109,7 @@ export function readMessage(message) {
   // The events T05 and T06 add to a document, and T11 cancels one.
   const event = header.value(9, 2);
   const title = subject.named(isDocument ? 2 : 4);
+  const author = [6, 3, 2].map((component) => subject.value(9, component)).filter(Boolean).join(' ');
   const resource = {
     resourceType: 'DocumentReference',
     type: { text: title },
@@ -116,7 +117,7 @@ export function readMessage(message) {
     status: isDocument ? AVAILABILITIES[event === 'T11' ? 'CA' : subject.value(19)] : undefined,
     docStatus: statuses.find(Boolean),
     date: subject.day(isDocument ? 4 : 7) ?? header.day(7),
-    letterhead: { name: `${patient.value(5, 2)} ${patient.value(5)}`.trim(), born: patient.day(7) },
+    letterhead: { name: `${patient.value(5, 2)} ${patient.value(5)}`.trim(), born: patient.day(7), authors: isDocument ? [author] : [] },
     content: [{ attachment: { contentType: 'text/plain; charset=utf-8', data: base64(utf8(writtenIn(segments, title))) } }],
   };
   return { resource, hasMore: segments.some((each) => (each.name === 'OBX' ? !isText(each) : !ENVELOPE.includes(each.name))) };

@@ -35,5 +35,5 @@ export function blocksOfFile(content, type = '', read = readBlocks) {
     return []; // It is not base64.
   }
   if (/[\0-\x08\x0e-\x19]/.test(text) || /^\s*(%PDF|\{\\rtf)/.test(text) || (!type && /^\s*[<{]/.test(text))) return [];
-  return /html/i.test(type) ? read(text) : [text.trim().replace(/\r\n?/g, '\n')].filter(Boolean);
+  return /html/i.test(type) ? read(text) : [text.replace(/\r\n?/g, '\n').replace(/^\s*\n|^ {1,2}(?! )/, '').trimEnd()].filter(Boolean);
 }

@@ -50,8 +50,8 @@ export async function show(here) {
     h('div', { class: 'stack' }, gap, moved.map((each) => movedCard(here, each)),
       await Promise.all(requests.map((each) => requestCard(here, list, each))), uncoveredNote(here, activated)),
     accessLists(here, list, researchRow, things),
-    rowList([pageRow('care-team'), !research && pageRow('research'), past.length > 0 && pastRow(here, past), await closing(here, consents, activated)],
-      { heading: words('allowed.more') }),
+    rowList([pageRow('keep-out'), pageRow('care-team'), !research && pageRow('research'), pastRow(here, past, list.delegates),
+      await closing(here, consents, activated)], { heading: words('allowed.more') }),
     patient !== me.did && noResearch(here, consents),
   ];
 }

@@ -1,11 +1,14 @@
 // A patient's trail from protocol version 3 on: the lines come from its proof, and the page says what was checked.
+import { encodeDid, LETTERS, typedId } from '../js/bytes.js';
 import { get, getAccesses, HISTORY_MISSING, nowS } from '../js/node.js';
 import { casesOf, fetchOlder, fetchTrail, fileOf, isFromStart, isOld, linesOf, misstated } from '../js/trail.js';
-import { hasWords, listed, loadMoreWords, locale, number, time, words } from '../words/words.js';
+import { hasWords, listed, loadMoreWords, locale, number, time, words, wordsWith } from '../words/words.js';
 import { checkLine } from './activity/folds.js';
 import { blockLink } from './activity/notices.js';
 import { dayOf } from './activity/visits.js';
 import { ACTIONS_SEEN, counted, isSeen, together } from './names.js';
+import { named, peopleOf } from './provisions.js';
+import { isBlock } from './sharing/hidden.js';
 import { html, omitted } from './template.js';
 import { doing, h, icon, present, rows, save, say, summary } from './view.js';
 
@@ -91,8 +94,11 @@ class CheckedList {
     this.#listed = theirs.concat(this.#listed);
     const kept = this.#status.history_from ? this.#status.history_from + 1 : 0;
     this.misstated = misstated(seen.filter(({ height, action }) => height > kept && action !== 'refused-often'), this.#listed);
-    const categories = new Map(this.#listed.map(({ record, category }) => [record, category]));
-    for (const line of proved) line.category ??= categories.get(line.record) ?? null;
+    const byRecord = new Map(this.#listed.map((line) => [line.record, line]));
+    for (const line of proved) {
+      line.category ??= byRecord.get(line.record)?.category ?? null;
+      line.categories = byRecord.get(line.record)?.categories;
+    }
     // A proof has no roles, and the person's present one may be another.
     const roles = new Map(this.#listed.map((line) => [`${line.height} ${line.actor}`, line.actor_role]));
     for (const line of seen) line.actor_role ??= roles.get(`${line.height} ${line.actor}`);
@@ -137,8 +143,8 @@ class CheckedList {
   }
 
   /** The lines that are about something else than seeing data. Those that this page cannot describe are not folded. */
-  async others(isUnfolded, ownCharts) {
-    const here = this.#here;
+  async others(isUnfolded, ownCharts, consents) {
+    const here = Object.create(this.#here, { consents: { value: consents } });
     const { names, patient } = here;
     const others = this.#proved.map((line) => (ownCharts.includes(line.patient) ? { ...line, patient } : line))
       .filter((line) => line.action !== 'unknown' && (!isSeen(line) || line.patient !== patient));
@@ -147,8 +153,9 @@ class CheckedList {
     const folded = summary(words('check.others', { count: number(others.length) }), place);
     async function fill() {
       if (place.childElementCount) return;
-      await Promise.all([loadMoreWords(), names.look(others.map(({ actor }) => actor).filter((actor) => actor.startsWith('did:')))]);
-      place.replaceChildren(history(names, patient, others, (line) => blockLink(here, line)));
+      const people = others.flatMap((line) => [line.actor, ...peopleIn(here, line)]).filter((did) => did.startsWith('did:'));
+      await Promise.all([loadMoreWords(), names.look(people)]);
+      place.replaceChildren(history(names, patient, others.map((line) => withWhom(here, line)), (line) => blockLink(here, line)));
     }
     folded.addEventListener('toggle', doing(fill));
     if (isUnfolded) {
@@ -224,6 +231,31 @@ export function extent(trail) {
   return words(count ? 'check.since' : 'check.nothingSince', places);
 }
 
+const ABOUT_DELEGATES = ['delegate', 'end-delegation', 'appoint-guardian', 'end-guardianship'];
+
+/** The consent or the exclusion that a line has made or ended. */
+function ruleOf({ consents = [] }, { action, said }) {
+  const kind = { grant: 'consent', revoke: 'consent', exclude: 'exclusion', 'end-exclusion': 'exclusion' }[action];
+  return kind && consents.find(({ consent }) => consent === typedId(LETTERS[kind], said[kind]));
+}
+
+/** The people whom a decision in the patient's own chart is about. */
+function peopleIn(here, line) {
+  const rule = ruleOf(here, line);
+  if (rule) return peopleOf(rule.provision);
+  const person = ABOUT_DELEGATES.includes(line.action) ? line.said.delegate : line.action === 'follow' && line.said.practitioner;
+  return person && line.patient === here.patient && encodeDid(person) !== here.me.did ? [encodeDid(person)] : [];
+}
+
+/** A line with `whom` its decision is about. An exclusion that is no block is said as hiding. */
+function withWhom(here, line) {
+  const rule = ruleOf(here, line);
+  if (!rule) return { ...line, whom: peopleIn(here, line).map((did) => here.names.person(did).name).join() };
+  const isHiding = rule.kind === 'exclusion' && !isBlock({ ...rule, status: 'active' });
+  const whom = listed(named(here, rule.provision)) || words('act.everybody');
+  return { ...line, whom, action: isHiding ? `${line.action}-some` : line.action };
+}
+
 const otherHospital = ({ said }) => said.other_member;
 
 /** Lines of any kind, the newest first. The words of all pages must be loaded. `link` returns what follows a line's time. */
@@ -234,16 +266,19 @@ export function history(names, patient, lines, link = () => null) {
   return rows(groups.reverse(), (same) => row(names, patient, same, link));
 }
 
+/** A sentence that needs more than the code would have a hole. */
+const reasonFor = (code) => hasWords(`trouble.${code}`) && wordsWith(`trouble.${code}`, {}).length === 1 && words(`trouble.${code}`);
+
 function row(names, patient, same, link) {
   const [line] = same;
-  const { action, state, actor, kind, code } = line;
-  const key = state === 'denied' || state === 'permitted' ? `${action}.${state}` : action;
+  const { action, state, actor, kind, code, whom } = line;
+  const key = state === 'denied' || state === 'permitted' ? `${action}.${state}` : whom ? `${action}.named` : action;
   const hospital = otherHospital(line) && names.hospital(otherHospital(line));
-  const title = words(hasWords(`act.${key}`) ? `act.${key}` : 'act.unknown', { what: counted(same), hospital, kind, code });
+  const title = words(hasWords(`act.${key}`) ? `act.${key}` : 'act.unknown', { what: counted(same), hospital, kind, whom });
   const isRepresented = actor === patient && actor !== names.me?.did;
   const who = () => (isRepresented && names.patientName(actor)) || names.person(actor).name;
   const about = [action !== 'unknown' && who(), action === 'read' && line.emergency && words('seen.inEmergency'),
-    line.patient !== patient && words('act.forOther')];
+    line.patient !== patient && words('act.forOther'), action === 'refused' && reasonFor(code)];
   return h('li', {}, h('span', {}, title, h('br'), h('span', { class: 'soft' }, about.filter(Boolean).join(' · '))),
     h('span', { class: 'soft' }, time(line.time), ' ', html`${link(line)}`));
 }

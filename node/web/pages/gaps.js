@@ -9,6 +9,7 @@
 // * 'matching': the search for the patient's other charts has not ended.
 // * 'in_doubt': records are withheld because they may be private, or another patient's.
 // * 'linked': the patient has another chart, which this list leaves out.
+import { Trouble } from '../js/errors.js';
 import { nowS, pause } from '../js/node.js';
 import { hasWords, listed, time, words } from '../words/words.js';
 import { changeNotice } from './chart/changes.js';
@@ -222,7 +223,12 @@ export function gapWarning(here, patient, first, onRecords) {
 export function arrivingRecords(here, patient, first, draw) {
   /** @param {Overview} overview */
   function drawWithNotice(overview) {
-    const hasChanged = async () => stateOf(await overviewOf(here, patient)) !== stateOf(overview);
+    async function hasChanged() {
+      const present = await overviewOf(here, patient);
+      // A hospital that has fallen silent shortens the list, and nothing has changed.
+      if (hasGap(present, 'unreachable') && !hasGap(overview, 'unreachable')) throw new Trouble('custodian.unreachable', 'a hospital is silent');
+      return stateOf(present) !== stateOf(overview);
+    }
     return [...draw(overview), changeNotice(hasChanged, () => here.show())];
   }
   const records = h('div', { class: 'stack' }, drawWithNotice(first));

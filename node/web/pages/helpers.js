@@ -1,6 +1,7 @@
 // Who acts for me.
-import { ownCharts } from '../js/account.js';
+import { Account, ownCharts } from '../js/account.js';
 import { encodeDid, parseDid } from '../js/bytes.js';
+import { Trouble } from '../js/errors.js';
 import { commit } from '../js/ledger.js';
 import { get, nowS } from '../js/node.js';
 import { words, wordsWith } from '../words/words.js';
@@ -70,6 +71,11 @@ export function hiding(here, delegate) {
     h('p', { class: 'soft' }, words('helpers.hideLimits')), h('button', { class: 'main' }, words('helpers.hideNow')));
 }
 
+/** Only an exclusion by name binds a delegate. */
+async function isBlocked(here, did) {
+  return here.names.excluding(did, await new Account(here).rules()).some(({ provision }) => provision.practitioners.includes(did));
+}
+
 function adding(here, covered) {
   const { me, network } = here;
   const sign = doing(async (form) => {
@@ -78,6 +84,7 @@ function adding(here, covered) {
     say(words('app.signing'));
     const until = nowS() + Number(chosen.get('days')) * DAY_S;
     const delegate = parseDid(chosen.get('code').trim());
+    if (await isBlocked(here, encodeDid(delegate))) throw new Trouble('delegation.blocked', 'the block would win');
     await here.call(encodeDid(delegate), chosen.get('called').trim());
     await commit(me, network, 'identity.delegate', { delegate, scopes, until_s: until });
     await here.show();

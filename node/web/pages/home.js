@@ -112,8 +112,9 @@ function lostPhone(here) {
 // Unless the week `isWhole`, accesses may be missing, and the sentence must not say that nobody else has looked.
 /** @param {{ people: { came: string, newest: Line }[], isWhole: boolean }} week */
 function headline({ people, isWhole }) {
-  // A hospital that keeps a copy is in the list but is no person.
-  const count = people.filter(hasOpened).filter(({ newest: { origin, actor } }) => origin === 'ehr' || actor.startsWith('did:')).length;
+  // A study, and a hospital that keeps a copy, are in the list but are no people.
+  const count = people.filter(hasOpened)
+    .filter(({ came, newest: { origin, actor } }) => came !== 'exported' && (origin === 'ehr' || actor.startsWith('did:'))).length;
   if (!count && people.length && isWhole) return words('home.noReader');
   if (!count) return words(isWhole ? 'home.nobody' : 'home.nobodyKnown');
   return words(isWhole ? 'home.looked' : 'home.lookedAtLeast', { count });

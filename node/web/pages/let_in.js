@@ -92,7 +92,7 @@ async function grantForm(here, recipient, prefix) {
      */
     const onclick = (pressed) => pressed.detail > 1 || sign(pressed);
     return [
-      stepHead(3, h('button', { class: 'link back', onclick: () => turnTo(choosing) }, words('app.back'))),
+      stepHead(3, h('button', { class: 'link back', 'data-back': true, onclick: () => turnTo(choosing) }, words('app.back'))),
       h('h1', { tabindex: '-1' }, words(kind === 'team' ? 'letIn.sureTeam' : 'letIn.sure', { who })),
       kind === 'person' && aboutLine(here, recipient),
       kind === 'team' && h('p', { class: 'soft' }, who),

@@ -69,9 +69,13 @@ export class Looks {
     const logs = [...this.#logs.values()];
     const results = logs.flatMap((each) => this.#results(each));
     const isChecked = results.every((result) => result?.lines);
+    const lines = results.flatMap((result) => result?.lines ?? []);
+    const sealed = lines.filter(({ seal }) => seal !== null).length;
+    // Only what a seal covers is checked.
+    const extent = !isChecked || !sealed ? 'unchecked' : sealed < lines.length ? 'partly' : 'checked';
     const button = html`<p><button id="check-logs" @click=${doing(check)}>${words('logs.check')}</button></p>`;
     return html`${forgedCard(names, this.#checked) || omitted}${coverageOf(names, { logs, withheld: this.isWithheld }, {
-      isOpen, state: results.some((result) => result?.error) ? 'failed' : !this.isCheckable ? '' : isChecked ? 'checked' : 'unchecked',
+      isOpen, state: results.some((result) => result?.error) ? 'failed' : !this.isCheckable ? '' : extent,
       more: (about) => (!about.logs.length ? [] : this.#status.protocol.version < 3 ? [words('logs.olderRules')] : findings(this.#results(about))),
       end: this.isCheckable && !isChecked ? button : omitted,
     })}`;

@@ -1,6 +1,6 @@
 // A patient's own records: an overview, and a page behind each of its rows. records/pages.js names them.
 //
-// The address has the page, so "Back" works. All of these pages draw one chart, so a tap asks the node nothing.
+// The address has the page, so "Back" works. All of these pages draw one chart, so a tap waits for nothing.
 // The chart is listed again when she comes from elsewhere, or asks for the page at which she is.
 import { Chart } from './chart/chart.js';
 import { arrivingRecords, overviewOf } from './gaps.js';

@@ -22,6 +22,8 @@ export class Names {
   #studies = new Map();
   /** The hospital of each chart that the signed-in patient has activated. */
   activated = new Map();
+  /** By DID, the name of the chart with which one was matched. */
+  matched = new Map();
 
   /** `given` are the names that the person has given to others, by DID. */
   constructor(me, hospitals, given = new Map()) {
@@ -195,7 +197,7 @@ export class Names {
     return this.#patients.has(did);
   }
   patient(did) {
-    return this.hasPatient(did) ? nameAndBirth(this.#patients.get(did)) : this.given.get(did) ?? shortName(did);
+    return this.hasPatient(did) ? nameAndBirth(this.#patients.get(did)) : this.given.get(did) ?? this.matched.get(did) ?? shortName(did);
   }
 
   /** `name` begins a sentence, `about` is the line below it, `initials` stand for a picture. A past act has `roleThen`. */
@@ -258,11 +260,17 @@ export function together(lines, more) {
   return [...groups.values()];
 }
 
+/** All kinds that a record has. Its `category` is only the first, also for a letter with many. */
+export const categoriesOf = (record) => record.categories ?? [record.category];
+/** The kinds by which a patient knows a record: a letter is a letter, whatever it lists. */
+export const shownKindsOf = (record) => (categoriesOf(record).includes('document') ? ['document'] : categoriesOf(record));
+
 /** How many of which kind: "3 laboratory results and 1 medicine". */
 export function counted(lines) {
   const kinds = new Map();
   for (const line of lines) {
-    const kind = hasWords(`count.${line.category}`) ? line.category : 'record';
+    const [first] = shownKindsOf(line);
+    const kind = hasWords(`count.${first}`) ? first : 'record';
     if (!kinds.has(kind)) kinds.set(kind, new Set());
     kinds.get(kind).add(line.record);
   }

@@ -11,21 +11,48 @@ import { doing, save, showFile } from './view.js';
 
 // So many characters of base64 are 6 bytes, which is enough for the signature of each type in js/file_type_table.js.
 const SIGNATURE_CHARACTERS = 8;
+// In characters: a line printer's width, and a typewriter's.
+const TABLE_WIDTH_MAX = 132;
+const PROSE_WIDTH_MIN = 80;
+const SNIFFED_BYTES = 4096;
 
 /** @param {import('../js/markup.js').Cell} cell */
 const drawCell = ({ blocks, isHeading, columns, rows }) => (isHeading && blocks.length
   ? html`<th colspan=${columns} rowspan=${rows}>${drawBlocks(blocks)}</th> ` : html`<td colspan=${columns} rowspan=${rows}>${drawBlocks(blocks)}</td> `);
 
+/** @type {(line: string) => boolean} Two spaces after a sentence are a typist's habit. */
+const hasColumns = (line) => line.length <= TABLE_WIDTH_MAX && /[^\s.!?] {2}| {3}|\t/.test(line.trimEnd());
+
+/**
+ * Plain text lays its tables out with spaces. Their lines keep a fixed width and never wrap, and all else flows.
+ * @param {string} text
+ */
+function drawPlainText(text) {
+  /** @type {string[][]} A table ends at an empty line, or at one that is too long for it. */
+  const runs = [];
+  let isInRun = false;
+  for (const line of text.split('\n')) {
+    const mayBeRow = hasColumns(line) || (line.trim() !== '' && line.length <= PROSE_WIDTH_MIN);
+    if (mayBeRow && isInRun) runs[runs.length - 1].push(line);
+    else runs.push([line]);
+    isInRun = mayBeRow;
+  }
+  if (!runs.flat().some(hasColumns)) return html`<p class="written">${text}</p>`;
+  return runs.map((lines) => (lines.some(hasColumns) ? html`<pre class="narrative aligned" tabindex="0">${lines.join('\n')}\n</pre>`
+    : html`<p class="written run">${lines.join('\n')}\n</p>`));
+}
+
 /** @type {(blocks: Block[]) => unknown[]} A wide table scrolls, so that each cell stays under its heading. */
-export const drawBlocks = (blocks) => blocks.map((block) => (typeof block === 'string' ? html`<p class="written">${block}</p>`
+export const drawBlocks = (blocks) => blocks.map((block) => (typeof block === 'string' ? drawPlainText(block)
   : html`<div class="narrative" tabindex="0"><table><tbody>${block.map((row) => html`<tr>${row.map(drawCell)}</tr>`)}</tbody></table></div>`));
 
 /**
- * Save a record, or one of its attachments.
+ * Save a record, or one of its attachments. XML and HTML are saved as text, which no click can run.
  * @param {string} record
  * @param {import('../js/file_types.js').StatedFile} file
  */
-export const saveFile = (record, file) => save(file.content, downloadName(record, extensionOf(file) || (textOf(file.content) && 'txt')));
+export const saveFile = (record, file) =>
+  save(file.content, downloadName(record, extensionOf(file) || (textOf(file.content.subarray(0, SNIFFED_BYTES), 'text/plain') && 'txt')));
 
 /**
  * @param {string} record

@@ -63,7 +63,9 @@ async function myPatients(me, names) {
   }
   const { recent, patients, next } = await ask({});
   const shown = new Set();
-  const lines = (found) => onePerPerson(found, me, shown).map((each) => patientLine(names, each));
+  // A chart that was unlinked from one of this hospital's has neither a name nor access. With a key, people type codes.
+  const isOfUse = (each) => !me.isByLogin || names.hasPatient(each.patient) || each.let_in || each.emergency_until;
+  const lines = (found) => onePerPerson(found.filter(isOfUse), me, shown).map((each) => patientLine(names, each));
   const list = h('ul', { class: 'card lines', id: 'patients' }, lines([...recent, ...patients]));
   const more = (after) => h('button', { class: 'plain', id: 'more-patients', onclick: doing(async (button) => {
     const page = await ask({ after });
@@ -133,9 +135,7 @@ async function recordsOf(here, patient, isFromEhr) {
     return [heading(), h('div', { class: 'stack' }, refusal, offer)];
   }
   if (!emergency && !me.mayNotOpenEmergency) access.prepend(h('a', { class: 'no-print', id: 'break-glass', href: glass }, words('banner.breakGlass')));
-  const others = emergency && get(me, `/v1/cases/${emergency.case}/linked`)
-    .then(({ linked, unanswered }) => ({ linked: linked.filter((each) => !isIncluded(file.overview, each, cases)), unanswered }))
-    .catch(() => ({ linked: [], unanswered: [me.member] }));
+  const others = emergency && linkedCharts(here, emergency, file, cases, access);
   const records = recordsPlace(file, warnings, justOpened.delete(patient) || isFromEhr, others);
   return [
     heading(),
@@ -156,6 +156,29 @@ async function explainRefusal(me, patient, place) {
   if (found.visit_ended && !hasConsentEndedLast) {
     place.querySelector('h2').replaceWith(h('h2', {}, words('patient.visitEnded', { day: birthday(found.visit_ended) })), h('p', {}, words('patient.followUp')));
   }
+}
+
+/**
+ * The person's other charts that an emergency does not open, and the hospitals that cannot tell. The function that is
+ * returned calls its listener with them, and again until these hospitals answer, while `place` is on the page.
+ */
+function linkedCharts({ me, names }, emergency, file, cases, place) {
+  const listeners = [];
+  let known = null;
+  async function ask() {
+    const { linked, unanswered } = await get(me, `/v1/cases/${emergency.case}/linked`).catch(() => ({ linked: [], unanswered: [me.member] }));
+    // Their own hospital may tell no name.
+    if (names.hasPatient(file.patient)) for (const { patient } of linked) names.matched.set(patient, names.patient(file.patient));
+    const before = JSON.stringify(known);
+    known = { linked: linked.filter((each) => !isIncluded(file.overview, each, cases)), unanswered };
+    if (JSON.stringify(known) !== before) for (const listener of listeners) listener(known);
+    if (unanswered.length) setTimeout(() => place.isConnected && ask(), NAME_AGAIN_MS);
+  }
+  ask();
+  return (listener) => {
+    listeners.push(listener);
+    if (known) listener(known);
+  };
 }
 
 /** Whether an overview has all that an emergency could open of a linked chart. A treatment does not open a protected one. */
@@ -193,7 +216,7 @@ function recordsPlace({ here, patient, purposeOf, overview: first }, warnings, o
     const chart = file.kinds.length > 0 && new Chart(file);
     warnings.replaceChildren(...present([chart && chart.warnings]));
     if (!chart) return [!overview.incomplete && nothing(words('patient.nothing')), productsWithoutRecords(file)];
-    others?.then(({ linked, unanswered }) => chart.addGaps([
+    others?.(({ linked, unanswered }) => chart.addGaps([
       ...linked.map(({ member }) => ({ member, cause: 'unknown', types: [] })), ...unanswered.map((member) => ({ member, cause: 'unreachable', types: [] })),
     ]));
     // While a hospital copies, other records are the newest each second. To open them each time would read the whole file.
@@ -229,8 +252,8 @@ function otherFiles({ names }, others, cases) {
       h('a', { class: 'no-print', href: `#${page}/${encodeURIComponent(patient)}` }, words(label)));
   }
   const unknown = (hospitals) => h('p', {}, words('patient.otherFilesUnknown', { hospitals: names.hospitals(hospitals) }));
-  others.then(({ linked, unanswered }) => {
-    place.append(...linked.map(fileLine), ...(unanswered.length ? [unknown(unanswered)] : []));
+  others(({ linked, unanswered }) => {
+    place.replaceChildren(...linked.map(fileLine), ...(unanswered.length ? [unknown(unanswered)] : []));
     place.hidden = !place.childElementCount;
   });
   return place;

@@ -17,7 +17,7 @@ const LOOK_EACH_S = 3;
 
 export async function show(here) {
   if (here.hospitals.desk_recovery) await loadDeskRecoveryWords();
-  return here.me ? atTheDesk(here) : makingKeys(here);
+  return here.me?.isNew ? atTheDesk(here) : makingKeys(here);
 }
 
 /** The fields for a new passphrase. */

@@ -101,7 +101,7 @@ class ActivityPage {
     ]);
     this.#accesses = accesses;
     this.#parts = {
-      notices: [recent, ...await noticesOf(here, lines)], others: await trail.others(this.#isPrinted, looks.patients),
+      notices: [recent, ...await noticesOf(here, lines)], others: await trail.others(this.#isPrinted, looks.patients, here.consents),
       hasEmergencies: emergencies.length > 0,
       earlier: earlier ? this.#fold('emergencies', words('activity.earlier', { count: older.length }), () => earlier) : omitted,
     };

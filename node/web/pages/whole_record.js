@@ -13,7 +13,7 @@ import { isLetter, readLetter } from './letter/reading.js';
 import { attachmentButton, attachmentButtons, drawBlocks, ownFileButton, saveRecord } from './narrative.js';
 import { factsOf } from './record_facts.js';
 import { entriesOf } from './summary/contents.js';
-import { isDerived, isMessage, originalOf } from './summary/derived.js';
+import { isDerived, isFromMessage, isMessage, originalOf } from './summary/derived.js';
 import { finder, grouped, momentOf, unique } from './summary/entries.js';
 import { ask, doing, h, present, rows } from './view.js';
 
@@ -164,15 +164,20 @@ async function openOriginal(file, original) {
 }
 
 /**
+ * A hospital gives its HL7 v2 messages to no clinician of another.
  * @param {RecordFile} file
+ * @param {string} record
  * @param {string} original
- * @returns {HTMLElement}
+ * @returns {HTMLElement | null}
  */
-function originalButton(file, original) {
+function originalButton(file, record, original) {
+  const { me, opened, patient } = file.here;
+  const isForeign = file.patient !== patient && file.listed.get(record).custodian !== me.member;
+  if (isForeign && isFromMessage(resourceShown(opened.get(record).content))) return null;
   const place = h('span', { role: 'status' });
   const open = doing(async () => {
-    const record = await openOriginal(file, original);
-    if (record) showRecords(file, words('whole.original'), [record]);
+    const newest = await openOriginal(file, original);
+    if (newest) showRecords(file, words('whole.original'), [newest]);
     else place.replaceChildren(words('whole.originalClosed'));
   });
   place.append(h('button', { class: 'plain original', 'aria-haspopup': 'dialog', onclick: open }, words('whole.openOriginal')));
@@ -192,7 +197,7 @@ function recordOf(file, record, isOpen) {
   if (hasLetter(file, record)) return h('li', {}, recordButton(file, heading, [record]));
   const body = h('div', { class: 'stack' });
   const original = isDerived(resource) ? originalOf({ resource }) : '';
-  const actions = () => h('p', { class: 'row' }, requestButtons(file, record, heading), original ? originalButton(file, original) : null,
+  const actions = () => h('p', { class: 'row' }, requestButtons(file, record, heading), original ? originalButton(file, record, original) : null,
     h('button', { class: 'plain', onclick: () => saveRecord(record, opened) }, words(original ? 'whole.saveConverted' : 'whole.save')));
   const fill = () => body.replaceChildren(...present([hiddenCard(file, record), inWords(file, record)]),
     h('details', { class: 'source-fold' }, h('summary', {}, words(original ? 'whole.converted' : 'whole.source')), elementsOf(resource, 0)), actions());
@@ -230,7 +235,7 @@ export function recordFoot(file, record, copies) {
   const save = h('button', { class: 'save', onclick: () => saveRecord(record, opened) }, words(original ? 'whole.saveConverted' : 'whole.save'));
   return [
     copies.length > 0 && h('div', { class: 'copies' }, h('p', { class: 'soft' }, words('letter.copies')), wholeRecords(file, copies)),
-    h('div', { class: 'letter-actions' }, requestButtons(file, record, headingOf(file, record, resource)), original ? originalButton(file, original) : save),
+    h('div', { class: 'letter-actions' }, requestButtons(file, record, headingOf(file, record, resource)), original ? originalButton(file, record, original) : save),
     dataFold(file, record, original ? save : null),
   ].filter(Boolean);
 }

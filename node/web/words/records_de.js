@@ -3,6 +3,7 @@ export default {
   'own.find': 'Suchen',
   'own.new': 'Neu in dieser Woche',
   'own.andMore': '{title} und {count} weitere',
+  'own.moreNew': 'Mehr aus dieser Woche',
   'own.yours': 'Ihre Gesundheit',
   'own.theirs': 'Gesundheit von {who}',
   'own.from': 'Von {hospitals}. Nicht alles wird hierher kopiert.',

@@ -3,6 +3,7 @@ export default {
   'own.find': 'Find',
   'own.new': 'New this week',
   'own.andMore': '{title} and {count} more',
+  'own.moreNew': 'More from this week',
   'own.yours': 'Your health',
   'own.theirs': 'Health of {who}',
   'own.from': 'From {hospitals}. Not everything is copied here.',

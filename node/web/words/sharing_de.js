@@ -209,6 +209,8 @@ export default {
   'hidden.fromFormer': '{who} hat jetzt keinen Zugang. Das gilt bei einer neuen Freigabe',
   'hidden.topic': 'Ein sensibles Thema',
   'hidden.records': 'Ein Brief oder Eintrag',
+  'hidden.withheld': 'Etwas, das Ihnen nicht gezeigt wird',
+  'hidden.withheldHint': 'Diese Regel verbirgt einige Einträge. Sie sehen nicht, welche, und können sie deshalb hier nicht beenden. Das kann die vertretene Person, oder wer die Regel gemacht hat.',
   'hidden.yours': 'Die Briefe und Einträge, die Sie verbergen',
   'hidden.was': 'War verborgen vor: {who}',
   'hidden.other': 'Was Ihre weiteren Regeln unter „Freigaben“ verbieten',

@@ -209,6 +209,8 @@ export default {
   'hidden.fromFormer': '{who} has no access now. This applies if you share again',
   'hidden.topic': 'A sensitive topic',
   'hidden.records': 'A letter or entry',
+  'hidden.withheld': 'Something that you are not shown',
+  'hidden.withheldHint': 'This rule hides some records. You cannot see which, so you cannot end it here. The patient, or whoever made it, can.',
   'hidden.yours': 'The letters and entries that you hide',
   'hidden.was': 'Was hidden from: {who}',
   'hidden.other': 'What your other rules under Sharing forbid',

@@ -139,7 +139,8 @@ class Errands:
         read = self.town.read_by_ben()
         self.open_row()
         promised = self.promised()
-        assert bool("no longer has access" in self.phone.see("h1") or self.texts(".unblock-now")) == (not read)
+        is_out = any(each in self.phone.see("h1") for each in ("no longer has access", "has no access"))
+        assert bool(is_out or self.texts(".unblock-now")) == (not read)
         if self.texts("#through"):
             self.phone.press("#through [data-party=south]")
             self.phone.see("h1", "South Hospital")

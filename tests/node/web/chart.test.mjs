@@ -273,7 +273,7 @@ test('a saved record has the extension of its content or media type, and never o
     [filed('Letter.doc', '\x00\x01'), 'r-0.doc'],
     [filed('Wound', '\x00\x01', 'image/heic'), 'r-0.heic'],
     [filed('Letter.bat', 'Dear colleague'), 'r-0.txt'],
-    [filed('Letter.html', '<script></script>', 'text/html'), 'r-0'],
+    [filed('Letter.html', '<script></script>', 'text/html'), 'r-0.txt'],
   ];
   for (const [record, name] of cases) {
     const { chart, file } = await openChart([record]);

@@ -69,7 +69,7 @@ test('new is what was added this week, a day of results is one row, and they do 
   const added = new Map(records.map(({ record }, place) => [record, { time: new Date(NOW - (place ? 1 : 8) * 86_400_000).toISOString() }]));
   const show = await ownPages(records, { view: { newest: { records: added, sinceMs: 0 } } });
 
-  assert.deepEqual(textsOf(show('summary'), '[data-group=new] strong'), ['Calcium and 1 more', 'Urea', 'Discharge summary']);
+  assert.deepEqual(textsOf(show('summary'), '[data-group=new] strong'), ['Calcium and 1 more', 'Urea', 'Discharge summary', 'More from this week', 'Kidney test']);
   // Without the ledger's list, only their own dates are known.
   assert.equal(textsOf(show('summary', { newest: undefined }), '[data-group=new] strong')[0], 'Old letter');
 });

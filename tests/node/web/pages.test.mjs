@@ -174,7 +174,7 @@ test('a person who is left out or excluded is not said to be let in, unless anot
   assert.match(await shown('allowed', [other], BEN), /Block now/);
   assert.match(await shown('allowed', [other, exclusion], 'north'), /ExceptDr Ben Osei/);
   for (const consents of [[without], [other, exclusion]]) {
-    assert.match(await shown('allowed', consents, BEN), /Dr Ben Osei (no longer has access|may not read your records)/);
+    assert.match(await shown('allowed', consents, BEN), /Dr Ben Osei (no longer has access|has no access|may not read your records)/);
     assert.doesNotMatch(await shown('seen', consents), /stop sharing/);
   }
 });
@@ -442,7 +442,8 @@ test('what has ended says who could read, until when, and who ended it', async (
     { consent: 'c-1', kind: 'consent', status: 'revoked', ended, provision: PROVISION },
     { consent: 'c-2', kind: 'consent', status: 'expired', ended: null, provision: { ...PROVISION, period: { start: null, end: ended } } }];
   const trail = { entries: [{ consent: 'c-1', actor: PIA, patient: PIA }] };
-  const drawing = await page('allowed', { ...nobody, '/v1/status': status, '/v1/consents': { consents }, [`/v1/audit/patients/${PIA}`]: trail });
+  const drawing = await page('allowed', { ...nobody, '/v1/status': status, '/v1/consents': { consents }, [`/v1/audit/patients/${PIA}`]: trail,
+    '/v1/accesses': { accesses: [] } });
   const [past] = drawing.all('details');
   await past.happens('toggle');
   const [byPia, byTime] = past.all('article').map((card) => card.textContent);
@@ -673,7 +674,7 @@ test('a patient who wants to stop somebody sees what lets them read, and nothing
   const drawing = await page('allowed', answers, { argument: BEN });
   assert.deepEqual(drawing.all('[data-party]').map((row) => row.dataset.party), [TEAM, 'north']);
   const without = (more) => page('allowed', { ...answers, '/v1/consents': { consents: [consents[1]] }, ...more }, { argument: BEN });
-  assert.match((await without({})).textContent, /A physician at North Hospital no longer has access/);
+  assert.match((await without({})).textContent, /A physician at North Hospital has no access.*Block now/);
   assert.match((await without({ atSouth: { consents: [consents[2]] } })).textContent, /can still read/);
   const helped = await without({ [`/v1/people/${PIA}`]: { member: 'north', delegates: [{ delegate: BEN, scopes: ['read'] }] } });
   assert.match(helped.textContent, /including hidden ones.*Cannot readYour South Hospital recordsAllergies and warnings may be missing/);

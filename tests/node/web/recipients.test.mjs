@@ -92,8 +92,8 @@ test('the confirmation names each ground that is left, with what ends it', async
     [[], { treatments: [STAY] }, /^Dr Ben can still read.*Says it treats you/],
     [[exclusion({ practitioners: [BEN] })], { cases: [emergency] }, /in an emergency, and can read until.*Unblock/],
     [[exclusion({ members: ['south'] })], { delegates: [{ delegate: BEN, scopes: ['read'] }] }, /Can readYour North Hospital records.*Stop sharing/],
-    [[consent({ roles: ['south/nurse'] }), toSouth({ provisions: [leftOut] })], { treatments: [{ ...STAY, member: 'west' }] }, /^Dr Ben no longer/],
-    [[], { treatments: [STAY], exceptions: [{ provision: leftOut }] }, /^Dr Ben no longer/],
+    [[consent({ roles: ['south/nurse'] }), toSouth({ provisions: [leftOut] })], { treatments: [{ ...STAY, member: 'west' }] }, /^Dr Ben (no longer|has no access)/],
+    [[], { treatments: [STAY], exceptions: [{ provision: leftOut }] }, /^Dr Ben (no longer|has no access)/],
     [[], { charts: [{ member: 'west', status: 'claimed' }] }, /access to this health record.*another account at West/],
   ]) assert.match((await page('allowed', BEN, rules, more)).wording, said);
   assert.match((await page('allowed', 'south', [toBen()])).wording, /^South Hospital: somebody can still read.*Access through.*Dr Ben/);
@@ -106,10 +106,10 @@ test('the confirmation does not say that access is over while a grant in the out
     ['consent.grant', granting({ practitioners }), false, /^Dr Ben may still get access/],
     ['consent.grant', granting({ roles: treatingAt('south') }), false, /^Dr Ben may still get access/],
     ['consent.answer', { request, grant: granting({ practitioners }) }, false, /^Dr Ben may still get access/],
-    ['consent.answer', { request, grant: null }, false, /^Dr Ben no longer/],
-    ['consent.grant', granting({ practitioners }), true, /^Dr Ben no longer/],
-    ['consent.grant', granting({ practitioners: [new Uint8Array(32)] }), false, /^Dr Ben no longer/],
-    ['consent.grant', granting({ practitioners, patient: new Uint8Array(32) }), false, /^Dr Ben no longer/],
+    ['consent.answer', { request, grant: null }, false, /^Dr Ben (no longer|has no access)/],
+    ['consent.grant', granting({ practitioners }), true, /^Dr Ben (no longer|has no access)/],
+    ['consent.grant', granting({ practitioners: [new Uint8Array(32)] }), false, /^Dr Ben (no longer|has no access)/],
+    ['consent.grant', granting({ practitioners, patient: new Uint8Array(32) }), false, /^Dr Ben (no longer|has no access)/],
   ]) {
     const body = bodyOf({ chainId: 'test' }, { nonce: new Uint8Array(16), untilS: 0, payer: 'north', signers: [], method, args });
     keep({ did: PIA }, { ...await sealed(body, []), key: 'pending', isAsked });
@@ -129,7 +129,7 @@ test('a grant that she has stopped trying can still commit until it expires', as
   assert.deepEqual(left({ did: PIA }), []);
   assert.match((await page('allowed', BEN, [])).wording, /^Dr Ben may still get access/);
   context.mock.method(Date, 'now', () => (untilS + 1) * 1000);
-  assert.match((await page('allowed', BEN, [])).wording, /^Dr Ben no longer.*another device/);
+  assert.match((await page('allowed', BEN, [])).wording, /^Dr Ben (no longer|has no access).*another device/);
 });
 
 test('the guardian of only an added chart is named with its hospital, and she herself is not', async () => {

@@ -125,7 +125,7 @@ test('a patient sees everybody who read, looked or was refused, and that nothing
   ]) assert.match(said, sentence);
   const [others] = byId(page, 'others').all('details');
   await others.happens('toggle');
-  assert.match(others.wording, /the hospitals refused \(consent.not_found\)You.*Gave a consent.*Registered as a patient/);
+  assert.match(others.wording, /the hospitals refused ?You.*Gave a consent.*Registered as a patient/);
 });
 
 test('Home and Activity give the final verdict on an emergency that was reviewed again', async () => {

@@ -6,7 +6,7 @@
 import { isRefusedOpening } from '../../js/looks.js';
 import { hasWords, locale, number, time, words, wordsWith } from '../../words/words.js';
 import { deedOf, inWords } from '../looks.js';
-import { endOf, initials, isStanding, kindsAmong, together } from '../names.js';
+import { categoriesOf, endOf, initials, isStanding, kindsAmong, shownKindsOf, together } from '../names.js';
 import { iconBadge, personBadge } from '../rows.js';
 import { AS_WANTED } from '../scope.js';
 import { html, omitted } from '../template.js';
@@ -49,13 +49,13 @@ export function badge(names, line) {
  * @param {number} count
  */
 export function briefKinds(records, count) {
-  const kinds = [...new Set(records.map(({ category }) => kindsAmong([category])))];
+  const kinds = [...new Set(records.flatMap(shownKindsOf).map((kind) => kindsAmong([kind])))];
   const what = kinds.slice(0, count).join(', ');
   return kinds.length > count ? words('activity.andMore', { what }) : what;
 }
 
 /** @param {Line[]} lines */
-const kindsOf = (lines) => kindsAmong(lines.map(({ category }) => category));
+const kindsOf = (lines) => kindsAmong(lines.flatMap(shownKindsOf));
 
 /** @param {Line[]} lines daily ones */
 const shownIn = (lines) => [...new Set(lines.map(({ what, source }) => inWords(what, source)))].join('; ');
@@ -69,7 +69,8 @@ const clock = (moment) => new Intl.DateTimeFormat(locale(), { timeStyle: 'short'
  * @param {Line[]} refused
  */
 const allowsSince = ({ time: given, provision: { categories, records } }, refused) => refused.every((line) =>
-  given > line.time && (!categories.length || categories.includes(line.category)) && (!records.length || records.includes(line.record)));
+  given > line.time && (!categories.length || categoriesOf(line).every((/** @type {string} */ kind) => categories.includes(kind)))
+  && (!records.length || records.includes(line.record)));
 
 /**
  * What has permitted a read, unless that was an emergency, or the reader acts for the patient.
@@ -109,7 +110,8 @@ function standingOf(here, visit) {
     wasRefused && !isExcluded && names.restricting(actor, consents).length > 0 && words('seen.staysPrivate'),
   ];
   const action = wasRefused
-    ? !isLetIn && !isExcluded && offers('let-in') && html`<a class="button allow" href="#let-in/${encodeURIComponent(AS_WANTED + actor)}">${words('seen.allow')}</a>`
+    ? !isLetIn && !isExcluded && offers('let-in') && html`<a class="button allow" href="#let-in/${encodeURIComponent(AS_WANTED + actor)}">${words('seen.allow')}</a>
+      <a class="button block" href=${stopAt}>${words('seen.block')}</a>`
     : (isLetIn || isHelper || mayObject) && html`<a class="button stop" href=${stopAt}>${words('seen.stop')}</a>`;
   const page = { copied: 'copies', exported: 'research', turnedAway: 'allowed' }[came];
   const onward = offers(page) && page && html`<a class="button" href="#${page}">${words(`page.${page}`)}</a>`;

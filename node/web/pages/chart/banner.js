@@ -12,6 +12,8 @@ import { absenceOf, gapsOf, narrativeLinks, olderOf, restOf } from './sections.j
 
 // With more text than this, the warnings would cover the chart. Then only the name stays on the screen.
 const STAYING_LETTERS_MAX = 600;
+// Each request is logged at the hospitals that do answer.
+const AGAIN_MS = 15_000;
 
 /**
  * Return an age in years, and that of a small child in months or days. Empty unless the whole birth date is known.
@@ -46,8 +48,11 @@ export function details({ me, names }, patient) {
       ...merged.map(({ name, number: mrn }) => words(name ? 'banner.mergedNamed' : 'banner.formerNumber', { name, number: mrnValue(mrn) })),
       unanswered.length && words('banner.unanswered', { hospitals: names.hospitals(unanswered) }),
     ].filter(Boolean).join(' · '), contacts.length ? html` <span id="contacts">· ${contactLinks(contacts)}</span>` : omitted], place);
+    // After a failure, the banner keeps saying whose details it lacks.
+    if (unanswered.length) setTimeout(() => place.isConnected && ask().then(show, () => null), AGAIN_MS);
   }
-  post(me, '/v1/patient-names/show', { patients: [patient], details: true }).then(show, () => render(words('banner.noDetails'), place));
+  const ask = () => post(me, '/v1/patient-names/show', { patients: [patient], details: true });
+  ask().then(show, () => render(words('banner.noDetails'), place));
   return place;
 }
 

@@ -136,8 +136,9 @@ export class Chart {
    * @param {import('../gaps.js').Gap[]} gaps
    */
   addGaps(gaps) {
+    const hasChanged = gaps.length > 0 || this.#file.otherGaps?.length > 0;
     this.#file.otherGaps = gaps;
-    if (gaps.length) this.#file.onChange();
+    if (hasChanged) this.#file.onChange();
   }
 
   /** Add the scanned implants and the recalls when the hospitals have answered. Nothing waits for that. */

@@ -15,6 +15,8 @@ import { hiddenThings } from './hidden_things.js';
 // So many of a thing's records tell its kind.
 const RECORDS_ASKED = 6;
 const OF_LETTERS = ['note', 'document'];
+/** @type {Map<string, string>} An exclusion names the version that she saw, but Records opens only the newest. */
+const newestVersions = new Map();
 
 /**
  * Reads the records that this person has opened since signing in.
@@ -23,7 +25,8 @@ const OF_LETTERS = ['note', 'document'];
  */
 export function openedBy({ opened }) {
   const known = new Map();
-  return (record) => {
+  return (id) => {
+    const record = opened.has(id) ? id : newestVersions.get(id) ?? id;
     if (opened.has(record) && !known.has(record)) known.set(record, { record, resource: resourceShown(opened.get(record).content) });
     return known.get(record);
   };
@@ -38,8 +41,9 @@ export function openedBy({ opened }) {
 async function withName(here, thing) {
   const { subject } = thing;
   const isOpen = subject && here.opened.has(subject.record);
-  const asked = isOpen ? [subject.record] : thing.records.slice(0, RECORDS_ASKED);
+  const asked = isOpen ? [subject.record] : unique([...thing.records.slice(0, RECORDS_ASKED), subject?.record]);
   const entries = (await Promise.all(asked.map((id) => get(here.me, `/v1/records/${id}`).catch(() => [])))).flat();
+  for (const { record, newest } of entries) if (newest !== record) newestVersions.set(record, newest);
   if (!entries.length) return { ...thing, hasTitle: false, title: words('hidden.records'), about: '' };
   if (isOpen) return { ...thing, hasTitle: true, ...describeRecord(here, entries[0]) };
   const [{ category, custodian, time }] = entries;
@@ -56,8 +60,11 @@ async function withName(here, thing) {
 /**
  * @param {any} here
  * @param {import('../../js/account.js').Rule[]} rules
+ * @returns {Promise<NamedThing[]>}
  */
 export async function namedThings(here, rules) {
   await Promise.all([loadWordsOf('records'), here.opened.size && loadWordsOf('chart')]);
-  return Promise.all(hiddenThings(rules, openedBy(here)).map((thing) => withName(here, thing)));
+  const known = newestVersions.size;
+  const things = await Promise.all(hiddenThings(rules, openedBy(here)).map((thing) => withName(here, thing)));
+  return newestVersions.size > known ? namedThings(here, rules) : things;
 }

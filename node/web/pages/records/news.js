@@ -6,7 +6,7 @@ import { PLAIN_ORDER, plainSection } from '../chart/plain.js';
 import { buttonRow, iconBadge } from '../rows.js';
 import { day, grouped, instant } from '../summary/entries.js';
 import { html } from '../template.js';
-import { briefDay, card, ICONS, ownRecords, pageLink, resultTitle, withHiddenMark } from './lines.js';
+import { briefDay, card, foldItem, ICONS, ownRecords, pageLink, resultTitle, withHiddenMark, withWarnings } from './lines.js';
 import { resultAddress } from './result.js';
 
 /** @typedef {import('../chart/contents.js').Contents} Contents */
@@ -21,7 +21,9 @@ import { resultAddress } from './result.js';
 const WEEK_MS = 7 * 86_400_000;
 const RECORDS_ASKED = 200;
 const ROWS_MAX = 3;
-const FIRST = ['notes', 'results'];
+// The gravest is last. A row of several lines is named after its gravest.
+const MARKS = ['check', 'abnormal', 'danger'];
+const FIRST = ['results', 'notes'];
 
 /**
  * @param {any} me
@@ -52,23 +54,35 @@ function newsIn(contents, newest) {
     const added = newest?.records.get(record)?.time;
     return added ? Date.parse(added) > weekAgoMs : !knowsWeek && line.at > weekAgoMs;
   });
-  const all = [...new Set([...FIRST, ...PLAIN_ORDER])].flatMap((id) => {
+  /** @type {(line: Line) => string} A line without a date counts from when it was added. */
+  const whenOf = (line) => line.when || newest?.records.get(line.records[0])?.time || '';
+  /** @type {(a: Line, b: Line) => number} */
+  const newestDayFirst = (a, b) => (day(whenOf(a)) === day(whenOf(b)) ? 0 : (instant(whenOf(b)) || 0) - (instant(whenOf(a)) || 0));
+  return [...new Set([...FIRST, ...PLAIN_ORDER])].flatMap((id) => {
     const lines = plainSection(contents, id).lines.filter((line) => isNew(line) && !line.isDenial).sort(newestDayFirst);
     /** @type {(line: Line, place: number) => unknown} */
     const rowKey = (line, place) => (id === 'notes' || isReport(line) ? place : id === 'results' && day(line.when));
-    return [...grouped(lines, rowKey).values()].map((same) => ({ id, lines: same }));
+    return [...grouped(lines, rowKey).values()].map((same) => ({ id, lines: same.sort(gravestFirst) }));
   }).sort((a, b) => newestDayFirst(a.lines[0], b.lines[0]));
-  // The daily results of a stay must not push its letter out.
-  const letter = all.find(({ id }) => id === 'notes');
-  const shown = [...new Set(letter ? [letter, ...all] : all)].slice(0, ROWS_MAX);
+}
+
+/**
+ * The news that is not folded: all dangers, the newest abnormal result and the newest letter, and then the newest of the rest.
+ * @param {News[]} all
+ */
+function foremost(all) {
+  const pinned = new Set([
+    ...all.filter(({ lines }) => lines[0].mark === 'danger'), all.find(({ lines }) => lines[0].mark === 'abnormal'), all.find(({ id }) => id === 'notes'),
+  ].filter(Boolean));
+  const shown = [...new Set([...pinned, ...all])].slice(0, Math.max(ROWS_MAX, pinned.size));
   return all.filter((each) => shown.includes(each));
 }
 
+/** @type {(a: Line, b: Line) => number} */
+const gravestFirst = (a, b) => MARKS.indexOf(b.mark) - MARKS.indexOf(a.mark);
+
 /** @type {(line: Line) => boolean} */
 const isReport = (line) => line.isProse;
-
-/** @type {(a: Line, b: Line) => number} */
-const newestDayFirst = (a, b) => (day(a.when) === day(b.when) ? 0 : (instant(b.when) || 0) - (instant(a.when) || 0));
 
 /**
  * @param {Contents} contents
@@ -77,11 +91,11 @@ const newestDayFirst = (a, b) => (day(a.when) === day(b.when) ? 0 : (instant(b.w
 function newsRow(contents, { id, lines }) {
   const [first] = lines;
   const title = resultTitle(first);
-  const row = {
+  const row = withWarnings(first, {
     badge: iconBadge(isReport(first) ? 'folder' : ICONS[id]),
     title: lines.length > 1 ? words('own.andMore', { title, count: lines.length - 1 }) : title,
     end: briefDay(first.when),
-  };
+  });
   if (id === 'notes') return buttonRow(() => openLine(contents, first), withHiddenMark(contents, first, row));
   return pageLink(id === 'results' && lines.length === 1 ? resultAddress(contents.section(id).lines, first) : id, row);
 }
@@ -90,5 +104,11 @@ function newsRow(contents, { id, lines }) {
  * @param {Contents} contents
  * @param {Newest | undefined} newest
  */
-export const newsCard = (contents, newest) =>
-  card(newsIn(contents, newest).map((news) => html`<li>${newsRow(contents, news)}</li>`), { heading: words('own.new'), group: 'new' });
+export function newsCard(contents, newest) {
+  const all = newsIn(contents, newest);
+  const shown = foremost(all);
+  const rest = all.filter((each) => !shown.includes(each));
+  const item = (/** @type {News} */ news) => html`<li>${newsRow(contents, news)}</li>`;
+  const more = rest.length ? [foldItem(words('own.moreNew'), rest.length, html`<ul class="rows">${rest.map(item)}</ul>`)] : [];
+  return card([...shown.map(item), ...more], { heading: words('own.new'), group: 'new' });
+}

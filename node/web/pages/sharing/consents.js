@@ -40,7 +40,7 @@ async function loadLastReads({ me, patient }, list) {
     const reads = found.groups.map(({ newest }) => newest).filter((entry) => lookOf(entry) === 'read');
     // "Never read" may be said only if nothing is missing or withheld, and the node has the ledger from its first
     // block.
-    return { reads, isComplete: found.complete && !found.withheld && !found.history_from };
+    return { reads, isComplete: found.complete && !found.withheld && found.history_from <= 1 };
   } catch {
     return { reads: [], isComplete: false }; // The page says so.
   }

@@ -22,7 +22,8 @@ import { originOf, ruleLines, untilOf } from './sentences.js';
 
 // HRESCH is HL7's code for the purpose of research.
 /** @type {(here: any, exclusion: Rule) => string} */
-export const exclusionTitle = (here, exclusion) => hiddenBy(exclusion).join(', ') || listed(named(here, exclusion.provision))
+export const exclusionTitle = (here, exclusion) => (exclusion.withheld && words('hidden.withheld')) || hiddenBy(exclusion).join(', ')
+  || listed(named(here, exclusion.provision))
   || words(String(exclusion.provision.purposes) === 'HRESCH' ? 'page.research' : 'hidden.allStaff');
 
 /**
@@ -54,6 +55,8 @@ export function exclusionFacts(here, list, exclusion) {
  */
 export function exclusionPart(here, list, exclusion) {
   const { consent } = exclusion;
+  // A delegate who is not told what it hides cannot know what ending it would open.
+  if (exclusion.withheld) return h('p', { class: 'card apart exclusion' }, words('hidden.withheldHint'));
   const verb = hiddenBy(exclusion).length ? 'unhide' : 'unblock';
   async function end() {
     await endExclusion(here.me, here.network, rawId(LETTERS.exclusion, consent));

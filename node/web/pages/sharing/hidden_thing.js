@@ -39,23 +39,29 @@ export function thingPage(here, list, thing, things) {
 }
 
 /**
- * Reading a title is a read of its record, so it waits for a tap. The hospital refuses a carer from whom it is hidden.
+ * Read the records that tell a thing's title. The hospital refuses a carer from whom it is hidden.
+ * @param {any} here
+ * @param {NamedThing} thing
+ */
+export async function openTitle(here, thing) {
+  const [{ openRecords }, { ownPurpose }] = await Promise.all([import('../record_list.js'), import('../my_records.js'), loadWordsOf('chart')]);
+  /** @param {string[]} ids */
+  async function open(ids) {
+    const entries = await Promise.all(ids.map((id) => get(here.me, `/v1/records/${id}`)));
+    const [failure] = await openRecords(here, entries.map((entry) => ({ ...entry, chart: entry.patient })), ownPurpose(here), h('div'));
+    if (failure) throw failure.error;
+  }
+  const named = thing.records.slice(0, OPENED_MAX);
+  await open(named);
+  await open(unique(named.flatMap((id) => openedBy(here)(id) ?? []).map(sourceOf)));
+}
+
+/**
+ * Reading a title is a read of its record, so it waits for a tap.
  * @param {any} here
  * @param {NamedThing} thing
  */
 function titleButton(here, thing) {
-  const onclick = doing(async () => {
-    const [{ openRecords }, { ownPurpose }] = await Promise.all([import('../record_list.js'), import('../my_records.js'), loadWordsOf('chart')]);
-    /** @param {string[]} ids */
-    async function open(ids) {
-      const entries = await Promise.all(ids.map((id) => get(here.me, `/v1/records/${id}`)));
-      const [failure] = await openRecords(here, entries.map((entry) => ({ ...entry, chart: entry.patient })), ownPurpose(here), h('div'));
-      if (failure) throw failure.error;
-    }
-    const named = thing.records.slice(0, OPENED_MAX);
-    await open(named);
-    await open(unique(named.flatMap((id) => openedBy(here)(id) ?? []).map(sourceOf)));
-    await here.show();
-  });
+  const onclick = doing(() => openTitle(here, thing).then(() => here.show()));
   return h('div', { class: 'consequence titles' }, h('button', { onclick }, words('hidden.showTitle')), h('p', {}, words('activity.ownRead')));
 }

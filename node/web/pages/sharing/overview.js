@@ -11,6 +11,7 @@ import { isStopping } from './consents.js';
 import { delegateScope } from './delegates.js';
 import { exclusionTitle } from './exclusions.js';
 import { hiddenBy, isBlock } from './hidden.js';
+import { loadHiddenThings } from './hidden_loader.js';
 import { kindOf, nameOf } from './recipients.js';
 import { addressOf, decidedBy, dormantWords } from './sentences.js';
 
@@ -38,7 +39,7 @@ export function accessLists(here, list, researchRow, things) {
   /** @param {Rule} exclusion */
   const hasRow = (exclusion) => isBlock(exclusion) && actorsOf(exclusion.provision).length > 0
     && actorsOf(exclusion.provision).every((actor) => others.includes(actor) && list.blocksOf(actor).includes(exclusion));
-  const hidden = list.exclusions.filter((exclusion) => hiddenBy(exclusion).length);
+  const hidden = list.exclusions.filter((exclusion) => exclusion.withheld || hiddenBy(exclusion).length);
   const blocks = list.exclusions.filter((exclusion) => !hidden.includes(exclusion) && !hasRow(exclusion));
   /** @param {string} party */
   const row = (party) => partyRow(here, list, party);
@@ -46,8 +47,25 @@ export function accessLists(here, list, researchRow, things) {
     rowList(list.unblockedEmergencies.map((emergency) => emergencyRow(here, emergency)), { isAlarm: true }),
     rowList([...readers.map(row), researchRow], { id: 'can-read', heading: words('about.canRead') }) ?? h('div', { class: 'apart' }, nothing(words('allowed.none'))),
     rowList([...others.map(row), ...blocks.map((block) => blockRow(here, list, block))], { id: 'cannot-read', heading: words('about.cannotRead') }),
-    hiddenList(here, list, hidden, things),
+    withTitles(here, list, hidden, things),
   ];
+}
+
+/**
+ * The hidden list. Things that she could not tell apart get their titles afterwards, because that reads their records.
+ * @type {typeof hiddenList}
+ */
+function withTitles(here, list, hidden, things) {
+  const shown = hiddenList(here, list, hidden, things);
+  const alike = things.filter((thing) => !thing.hasTitle && things.some((other) => other !== thing && other.title === thing.title && other.about === thing.about));
+  async function addTitles() {
+    const { openTitle } = await import('./hidden_thing.js');
+    await Promise.allSettled(alike.map((thing) => openTitle(here, thing)));
+    shown?.replaceWith(hiddenList(here, list, hidden, await loadHiddenThings(here, hidden)) ?? '');
+  }
+  // After a failure, each row still offers its title, and then says why it cannot.
+  if (alike.length && here.patient === here.me.did) addTitles().catch(() => null);
+  return shown;
 }
 
 /**

@@ -132,12 +132,16 @@ async function noAccess(here, list, party, hasOtherCharts) {
   // Somebody without a role at a hospital cannot open an emergency, so the sentences about those are left out.
   const isRelative = kindOf(party) === 'person' && !here.names.enrolmentOf(party).role;
   if (isRelative) return h('h1', {}, words(over, places));
+  const ended = list.endedConsentsTo(party);
+  const title = ended.length ? over : 'stop.never';
   return [
-    h('h1', {}, words(list.seesEmergencies ? over : 'stop.onlyEmergency', places)),
+    h('h1', {}, words(list.seesEmergencies ? title : 'stop.onlyEmergency', places)),
+    kindOf(party) === 'person' && h('p', { class: 'soft' }, here.names.person(party).about),
     lead(words(list.seesEmergencies ? exceptions : 'stop.emergencyUnknown')),
     h('div', { class: 'stack', id: 'stopped' },
       h('p', { class: 'soft' }, words('stop.otherDevice')),
-      await pastCards(here, list.endedConsentsTo(party)),
-      !here.names.hasLeft(party) && h('a', { class: 'button wide', href: `#let-in/${encodeURIComponent(party)}` }, words('stop.again'))),
+      await pastCards(here, ended),
+      !here.names.hasLeft(party) && h('a', { class: 'button wide', href: `#let-in/${encodeURIComponent(party)}` }, words(ended.length ? 'stop.again' : 'allowed.letIn'))),
+    blocking(here, list, party),
   ];
 }

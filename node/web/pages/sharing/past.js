@@ -1,10 +1,10 @@
-// The consents and exclusions that have ended.
-import { get, HISTORY_MISSING } from '../../js/node.js';
-import { listed, time, words } from '../../words/words.js';
+// The consents, exclusions and delegations that have ended.
+import { get, getAccesses, HISTORY_MISSING } from '../../js/node.js';
+import { listed, time, words, wordsWith } from '../../words/words.js';
 import { endOf } from '../names.js';
 import { named, sentence, terms } from '../provisions.js';
 import { smallPrint } from '../rows.js';
-import { doing, h, summary } from '../view.js';
+import { doing, h, nothing, summary } from '../view.js';
 import { loadHiddenThings } from './hidden_loader.js';
 
 /** @typedef {import('../../js/account.js').Rule} Rule */
@@ -12,14 +12,34 @@ import { loadHiddenThings } from './hidden_loader.js';
 /**
  * @param {any} here
  * @param {Rule[]} past
+ * @param {{ delegate: string }[]} delegates those in force
  */
-export function pastRow(here, past) {
+export function pastRow(here, past, delegates) {
   const place = h('div', { class: 'stack' });
   const fold = summary(words('allowed.past'), place);
   fold.addEventListener('toggle', doing(async () => {
-    if (!place.childElementCount) place.append(...await pastCards(here, past));
+    if (place.childElementCount) return;
+    place.replaceChildren(...await pastCards(here, past));
+    place.append(...await formerDelegateCards(here, delegates));
+    if (!place.childElementCount) place.append(nothing(words('past.none')));
   }));
   return h('div', { id: 'past' }, fold);
+}
+
+/**
+ * The ledger's state forgets a delegation that has ended, so these come from her trail.
+ * @param {any} here
+ * @param {{ delegate: string }[]} present
+ */
+async function formerDelegateCards({ me, names, patient }, present) {
+  if (patient !== me.did) return [];
+  /** @type {{ lines: any[] }} */
+  const { lines } = await getAccesses(me, { patient, also: 'delegate,appoint-guardian', fold: false });
+  const ended = lines.filter((line) => line.patient === patient && line.scopes && !present.some(({ delegate }) => delegate === line.delegate));
+  await names.look(ended.map(({ delegate }) => delegate));
+  return ended.reverse().map(({ delegate, time: since }) => h('article', { class: 'card tight', 'data-past': delegate },
+    h('p', {}, wordsWith('past.delegate', { who: h('strong', {}, names.person(delegate).name) })),
+    h('p', { class: 'soft' }, words('past.since', { time: time(since) }))));
 }
 
 /**

@@ -1,8 +1,8 @@
-// The first step of Share: who may read. A tap on a row chooses, and leads to the second step.
+// The first step of Share, and the page "Block somebody": who is meant. A tap on a row chooses.
 import { getAccesses } from '../../js/node.js';
 import { words } from '../../words/words.js';
 import { codeField } from '../codes.js';
-import { hasRead } from '../names.js';
+import { categoriesOf, hasRead } from '../names.js';
 import { findPhysicians, findPractitioner } from '../physicians.js';
 import { iconBadge, linkRow, personBadge, rowList } from '../rows.js';
 import { doing, h, icon, present, say } from '../view.js';
@@ -13,6 +13,21 @@ import { backLink, stepHead } from './steps.js';
 // No recipient has these names.
 const BY_HOSPITAL = 'by:hospital';
 const BY_CODE = 'by:code';
+
+/**
+ * @typedef {object} Errand What somebody is chosen for.
+ * @property {string} page has these screens
+ * @property {string} next is the page about the chosen one
+ * @property {string} title
+ * @property {(back: HTMLElement) => HTMLElement} head
+ */
+/** @type {Errand} */
+const SHARING = { page: 'let-in', next: 'let-in', title: 'letIn.who', head: (back) => stepHead(1, back) };
+/** @type {Errand} */
+const BLOCKING = { page: 'keep-out', next: 'allowed', title: 'page.keep-out', head: (back) => back };
+
+/** @param {any} here */
+export const show = (here) => (whoScreenOf(here.argument) ?? peopleScreen)(here, BLOCKING);
 
 /**
  * The screen of the first step that an address means. None if the address names a recipient.
@@ -51,7 +66,7 @@ export async function knownPeople(here, recipient = '') {
   for (const did of people.keys()) if (names.hasLeft(did)) people.delete(did);
 
   /** @type {(did: string) => string[]} The kinds that somebody has read, or wanted to. */
-  const wantedBy = (did) => [...new Set(readings.filter((line) => line.actor === did && line.category).map((line) => line.category))];
+  const wantedBy = (did) => [...new Set(readings.filter((line) => line.actor === did && line.category).flatMap(categoriesOf))];
   return { list, people, teams, wantedBy };
 }
 
@@ -65,26 +80,27 @@ export function aboutPerson(names, did) {
   return isNamedPhysician ? names.hospital(names.memberOf(did)) : names.person(did).about;
 }
 
-/** @type {(argument: string, row: import('../rows.js').Row) => HTMLElement} */
-const choiceRow = (argument, row) => linkRow({ href: `#let-in/${encodeURIComponent(argument)}`, 'data-who': argument }, row);
+/** @type {(page: string, argument: string, row: import('../rows.js').Row) => HTMLElement} */
+const choiceRow = (page, argument, row) => linkRow({ href: `#${page}/${encodeURIComponent(argument)}`, 'data-who': argument }, row);
 
 /**
  * @param {any} here
+ * @param {string} page
  * @param {string} did
  */
-function personRow({ names }, did, hasOnlyAsked = false) {
+function personRow({ names }, page, did, hasOnlyAsked = false) {
   const { name, initials } = names.person(did);
   const note = [aboutPerson(names, did), hasOnlyAsked && words('letIn.asked')].filter(Boolean).join(' · ');
-  return choiceRow(did, { title: name, badge: personBadge(initials), note });
+  return choiceRow(page, did, { title: name, badge: personBadge(initials), note });
 }
 
 /** @param {any} here */
-async function peopleScreen(here) {
+async function peopleScreen(here, { page, next, title, head } = SHARING) {
   const { names } = here;
   const { people, teams } = await knownPeople(here);
   const known = rowList([
-    ...[...people].map(([did, hasOnlyAsked]) => personRow(here, did, hasOnlyAsked)),
-    ...teams.map(({ team }) => choiceRow(team, { title: names.team(team), badge: iconBadge('list') })),
+    ...[...people].map(([did, hasOnlyAsked]) => personRow(here, next, did, hasOnlyAsked)),
+    ...(page === SHARING.page ? teams : []).map(({ team }) => choiceRow(next, team, { title: names.team(team), badge: iconBadge('list') })),
   ]);
   const offered = h('div', { id: 'people' }, known);
 
@@ -92,42 +108,42 @@ async function peopleScreen(here) {
   async function search(form) {
     offered.replaceChildren(...present([known]));
     const { dids, only, outcome } = await findPhysicians(here, form.elements.physician.value);
-    if (only) return here.go('let-in', only);
-    if (dids.length) offered.replaceChildren(...present([rowList(dids.map((did) => personRow(here, did)))]));
+    if (only) return here.go(next, only);
+    if (dids.length) offered.replaceChildren(...present([rowList(dids.map((did) => personRow(here, next, did)))]));
     return say(outcome);
   }
   return [
-    stepHead(1, backLink('#allowed', words('page.allowed'))),
-    h('h1', {}, words('letIn.who')),
+    head(backLink('#allowed', words('page.allowed'))),
+    h('h1', {}, words(title)),
     h('form', { class: 'find', id: 'by-physician', onsubmit: doing(search) },
       h('label', { class: 'field' }, words('byName.name'),
         h('input', { name: 'physician', required: true, maxlength: 200, autocomplete: 'off', spellcheck: 'false' })),
       h('button', {}, icon('search'), words('byName.find'))),
     offered,
     rowList([
-      choiceRow(BY_HOSPITAL, { title: words('letIn.hospital'), badge: iconBadge('hospital') }),
-      choiceRow(BY_CODE, { title: words('letIn.other'), badge: iconBadge('person') }),
+      choiceRow(page, BY_HOSPITAL, { title: words('letIn.hospital'), badge: iconBadge('hospital') }),
+      choiceRow(page, BY_CODE, { title: words('letIn.other'), badge: iconBadge('person') }),
     ]),
   ];
 }
 
 /** @param {any} here */
-function hospitalScreen({ names, hospitals }) {
+function hospitalScreen({ names, hospitals }, { page, next, head } = SHARING) {
   /** @type {{ member: string }[]} */
   const all = hospitals.hospitals;
   return [
-    stepHead(1, backLink('#let-in')),
+    head(backLink(`#${page}`)),
     h('h1', {}, words('letIn.whichHospital')),
-    rowList(all.map(({ member }) => choiceRow(member, { title: names.hospital(member), badge: iconBadge('hospital') }))),
+    rowList(all.map(({ member }) => choiceRow(next, member, { title: names.hospital(member), badge: iconBadge('hospital') }))),
   ];
 }
 
 /** @param {any} here */
-function codeScreen(here) {
+function codeScreen(here, { page, next, head } = SHARING) {
   /** @param {any} form */
-  const take = async (form) => here.go('let-in', await findPractitioner(here.me, form.elements.code.value.trim()));
+  const take = async (form) => here.go(next, await findPractitioner(here.me, form.elements.code.value.trim()));
   return [
-    stepHead(1, backLink('#let-in')),
+    head(backLink(`#${page}`)),
     h('h1', {}, words('letIn.other')),
     h('form', { class: 'stack apart', id: 'by-code', onsubmit: doing(take) },
       codeField('code', words('letIn.code'), { hint: words('letIn.codeHint') }),

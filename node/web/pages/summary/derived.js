@@ -31,6 +31,9 @@ const codeIn = (all, name) => string(all.find((each) => each?.system === `urn:ca
 /** @type {(resource: Fhir) => boolean} */
 export const isDerived = (resource) => Boolean(codeIn(list(resource.meta?.tag), 'derived'));
 
+/** @type {(resource: Fhir) => boolean} */
+export const isFromMessage = (resource) => codeIn(list(resource.meta?.tag), 'derived') === 'hl7v2';
+
 /** @type {(entry: Entry) => string} A hospital may hold the documents of several senders. */
 export const senderOf = ({ hospital, resource }) => `${hospital}\n${codeIn(list(resource.meta?.tag), 'sender')}`;
 

@@ -1,6 +1,7 @@
 // Finds words in the opened records, whatever their case and accents. Nothing is fetched, and nobody learns the words.
 import { attachmentsOf } from '../../js/fhir.js';
 import { plainText, textOf } from '../../js/note_text.js';
+import { isWithdrawn } from './entries.js';
 
 /** @typedef {import('./contents.js').Entry & { title: string, text?: string }} Row */
 
@@ -19,6 +20,8 @@ const loose = (/** @type {string} */ text) => plain(text).replace(/(?<=[aou])e/g
  * @param {Row} row
  */
 function textsOf({ resource, type, title, text = '' }) {
+  // No view shows what was withdrawn: it is wrong, or about somebody else.
+  if (isWithdrawn({ resource })) return { texts: [title], isUnread: false };
   // A row without a `type` is no FHIR resource. It has its content as `text`, which is empty if that is no text.
   const files = type ? attachmentsOf(resource).map((file) => textOf(file.base64, file.type)) : [text];
   const texts = [title, ...files];
