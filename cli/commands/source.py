@@ -335,7 +335,8 @@ def _format_unknown_labels(status: SourceStatus) -> str:
     rows = [[printable(code), on, count] for on, counts in labelled.items() for code, count in sorted(counts.items())]
     return (
         f"{format_table(['UNKNOWN SECURITY LABEL', 'ON', 'SEEN'], rows, '')}\n"
-        "These protect nothing. If one should, have it sent as R, or on a record as its topic, such as PSY."
+        "A local code on a record withholds it from other hospitals' treatments, until source.confidentiality_codes "
+        "has it. The others protect nothing."
     )
 
 
@@ -347,11 +348,9 @@ def _format_consent_forms(forms: Sequence[ConsentFormCount]) -> str:
     unclear = [form for form in forms if form.counts_as in ("unknown", "undecided")]
     lines = [table]
     if any(not form.is_named for form in unclear):
-        lines.append(
-            'An unknown form closes no chart. Name it in source.consent_forms: "opt-out", "opt-in" or "unrelated".'
-        )
+        lines.append('Name each unknown or undecided form in source.consent_forms: "opt-out", "opt-in" or "unrelated".')
     if any(form.counts_as == "undecided" for form in unclear):
-        lines.append("Each undecided form is a task for the desk: caretrace patient worklist")
+        lines.append("Each undecided form pauses sharing, and is a task for the desk: caretrace patient worklist")
     if named := [form for form in unclear if form.is_named]:
         name, value = (json.dumps(printable(each), ensure_ascii=False) for each in (named[0].names[0], named[0].value))
         lines.append('To decide all forms with a value, name it "opt-out", "opt-in" or "ignored" in [source]:')

@@ -223,9 +223,11 @@ class EhrSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     sender_encodings: dict[str, str] = {}
     sender_categories: dict[str, str] = {}
     sensitive_tests: dict[str, str] = {}
+    confidentiality_codes: dict[str, str] = {}
     consent_forms: dict[_FormName, FormMeaning] = {}
     consent_values: dict[_FormName, dict[str, ValueMeaning]] = {}
     protected_patients: ProtectionPolicy = "closed"
+    opted_out_patients: Literal["", "closed", "emergency"] = ""
     treatment_days: Annotated[int, msgspec.Meta(ge=0, le=89)] = 14
     follow_up_days: Annotated[int, msgspec.Meta(ge=0, le=89)] = 0
 
@@ -233,6 +235,11 @@ class EhrSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     def mllp_place(self) -> tuple[str, int] | None:
         """The host and the port of the feed; None without one."""
         return parse_host_port(self.mllp.removeprefix(OVER_TLS))
+
+    @property
+    def opt_out_policy(self) -> ProtectionPolicy:
+        """What opens the records of a patient who has opted out in the EHR. No treatment does."""
+        return self.opted_out_patients or ("closed" if self.protected_patients == "closed" else "emergency")
 
     @property
     def is_mllp_encrypted(self) -> bool:
@@ -587,6 +594,7 @@ def _check_ehr(config: Config, file_name: str) -> None:
         "source.sender_encodings": _find_unknown_encoding(ehr.sender_encodings),
         "source.sender_categories": _find_unknown_value(ehr.sender_categories, _RESULT_CATEGORIES),
         "source.sensitive_tests": _find_unknown_value(ehr.sensitive_tests, (*SENSITIVITIES, "genetics")),
+        "source.confidentiality_codes": _find_unknown_value(ehr.confidentiality_codes, (*SENSITIVITIES,)),
         "source.mllp_store": _find_store_problem(ehr),
         "source.searches": any(each.partition("?")[0] in ("Patient", "Binary", "Medication") for each in ehr.searches)
         and "leave out Patient, Binary and Medication: the node reads them when it needs them",

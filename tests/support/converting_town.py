@@ -8,6 +8,7 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
 from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
 from node.formats.fhir.elements import URI_SYSTEM
+from node.hospital.records.conversion.upgrade import ReconversionWorker
 from node.hospital.records.ingest.planner import IngestItem
 from node.hospital.records.ingest.request import IMPORT, IngestEntry, IngestOptions
 from node.hospital.records.ingest.service import IngestService
@@ -43,6 +44,13 @@ class ConvertingTown:
     async def settle(self):
         for each in self.workers * 2:
             await each.step()
+
+    async def start_upgraded(self):
+        """One start of the node after an upgrade, which checks one batch of records."""
+        north = self.north
+        parts = north.ingest_components, north.conversions, north._may_add_to, north.registrar.read_has_objected
+        await ReconversionWorker(north.context, *parts).step()
+        await self.settle()
 
     async def ingest(self, content, *labels, **more):
         (made,) = await self.ingest_together([content], *labels, **more)

@@ -168,6 +168,10 @@ def search_patients(session: Session, words: tuple[str, ...], born: str, everywh
     fields = {"patients": msgspec.to_builtins(found.patients), "unanswered": found.unanswered}
     silent = printable(", ".join(found.unanswered))
     note = f"no answer from {silent}: the patient may be known there; search again" if silent else ""
+    if everywhere and not rows:
+        note = "\n".join(
+            filter(None, (note, "people who have opted out, or whom a hospital protects, may not be shown"))
+        )
     return CommandResult(fields, format_table(columns, rows, "nobody found"), note).listing(
         rows, f"Found {format_count(len(rows), 'patient')}."
     )

@@ -34,11 +34,13 @@ _QUESTIONS = {
     "assign": "These records came during a wrong merge, and are withheld. Name the second person's with --of-second.",
     "moved_visit": "The EHR has moved a visit from the first patient to the second, so these messages are withheld. "
     "--done withdraws them for good, or only those in --of-second. --staying releases them as the first patient's.",
-    "refusal": "The EHR has a refusal that CareTrace does not apply. Read it there, and ask the patient. "
-    "To stop all sharing: caretrace patient object",
-    "unknown_choice": "This consent form has a status that CareTrace does not know. If it is a form for opting out, "
-    "she gets no new matches until you decide. Read it in the EHR: --done stores an opt-out, and --end allows sharing. "
-    "To decide all forms with this status: caretrace source status",
+    "refusal": "The EHR has a refusal that CareTrace cannot apply. Other hospitals' treatments read nothing until "
+    "--done. Read it in the EHR, and ask the patient. To stop all sharing: caretrace patient object",
+    "scan": "The patient hides a topic, so other hospitals' treatments do not get these unreadable files. Have each "
+    "checked. If one is not about her topic: caretrace record amend RECORD --not-about CODE",
+    "unknown_choice": "CareTrace does not know what this consent form means. Other hospitals' treatments read "
+    "nothing until you decide. Read it in the EHR: --done stores an opt-out, and --end allows sharing. "
+    "To decide all such forms: caretrace source status",
     "stale_opt_out": "This opt-out still stops all sharing, but the EHR no longer shows it, or has limited it. "
     "Ask the patient. If she still refuses, record that again before you end this one.",
     "unclear_opt_out": "The EHR has this opt-out and a permission, and does not say which is later. "

@@ -407,7 +407,7 @@ def configure_hl7(setup: SetupWizard) -> str:
         question = "Assigning authority of the national identifier in PID-3, such as NHS"
         national = setup.ask(question, "--national-authority", old.mllp_national_authority or NONE)
         changes |= _in("source", mllp_national_authority=national)
-    changes |= _ask_about_conversion(setup, has_results=bool(stored))
+    changes |= _ask_about_conversion(setup, has_results=bool(stored)) | _ask_about_privacy(setup)
     setup.save(changes | _ask_about_encryption(setup, address))
     return f"The node receives HL7 v2 at {setup.config.source.mllp}, and stores {', '.join(stored) or 'no'} messages."
 
@@ -520,6 +520,25 @@ def _ask_about_conversion(setup: SetupWizard, *, has_results: bool) -> Changes:
         pairs = _ask_for_pairs(setup, question, "--sensitive-tests", old.sensitive_tests)
         labels = {code: "genetics" if each.lower() == "genetics" else each.upper() for code, each in pairs.items()}
         changes |= _in("source", sensitive_tests=labels)
+    return changes
+
+
+def _ask_about_privacy(setup: SetupWizard) -> Changes:
+    old = setup.config.source
+    changes: Changes = {}
+    if setup.is_given("--confidentiality-codes"):
+        pairs = _ask_for_pairs(setup, "Labels of local confidentiality codes", "--confidentiality-codes", {})
+        changes |= _in("source", confidentiality_codes={code: each.upper() for code, each in pairs.items()})
+    # A form with values of its own has a table, which no pair can state.
+    plain = {name: each for name, each in old.consent_forms.items() if isinstance(each, str)}
+    question = "Consent forms in CON segments, such as HIE OPT OUT=opt-out,HIE=opt-in,SURGERY=unrelated"
+    named = {name: each.lower() for name, each in _ask_for_pairs(setup, question, "--consent-forms", plain).items()}
+    if named != plain:
+        changes |= _in("source", consent_forms={k: v for k, v in old.consent_forms.items() if k not in plain} | named)
+    print_status("If PD1-12 means an opt-out, keep such patients closed. If it marks VIPs, let an emergency find them.")
+    policy = setup.ask("Protected patients (closed or emergency)", "--protected", old.protected_patients).lower()
+    if policy != old.protected_patients:
+        changes |= _in("source", protected_patients=policy, opted_out_patients=old.opt_out_policy)
     return changes
 
 

@@ -23,6 +23,7 @@ from caretrace.protocol.codes import (
     CATEGORIES,
     CONFIDENTIALITY,
     LOINC,
+    PURPOSES,
     SENSITIVITIES,
     labels_including,
     sensitivities_of,
@@ -62,6 +63,12 @@ _STATUSES = ("status", "docStatus", "legalState", "lifecycleStatus", "operationa
 # Elements to which R4 gives the type Attachment, beside those that are called so, such as ``contentAttachment``.
 _ATTACHMENTS = frozenset({"content", "form", "image", "presentedForm"})
 _OF_ATTACHMENTS = frozenset({"contentType", "data", "_data", "hash", "size", "title"})
+# Security labels that HL7 defines, and that are neither a topic nor a level. HL7 v2 and C-CDA may send them without a
+# system: its tables 0177 and 0719, and the purposes and usual handling instructions of version 3.
+_OF_HL7 = ("http://terminology.hl7.org/", "http://hl7.org/fhir/")
+_STANDARD_LABELS = frozenset(
+    {*PURPOSES, "EMP", "UWM", "VIP", "DIA", "DR", "ORG", "PAT", "PHY", "REG", "NOREUSE", "NORDSCLCD", "NORDSLCD"}
+)
 LABEL_GUESSES = {
     code: f"it has no label and seems to be about {meaning}, so it is labelled {code}"
     for code, (_, meaning) in SENSITIVITIES.items()
@@ -89,6 +96,7 @@ class Classification:
         labels: the sensitivity labels of it and of its embedded content, including guessed ones.
         guessed_labels: those inferred only from its text or codes, and ``genetics`` if that category is guessed so.
         labels_left_out: other security labels.
+        local_labels: those of them that HL7 does not define, in capitals.
         is_withdrawn: its source says that it was entered in error.
         missing: the addresses of documents that did not come with it, or ``NO_CONTENT``.
         guesses: messages about what was inferred rather than stated.
@@ -100,6 +108,7 @@ class Classification:
     labels: tuple[str, ...] = ()
     guessed_labels: tuple[str, ...] = ()
     labels_left_out: tuple[str, ...] = ()
+    local_labels: tuple[str, ...] = ()
     is_withdrawn: bool = False
     missing: tuple[str, ...] = ()
     guesses: tuple[str, ...] = ()
@@ -186,6 +195,7 @@ def classify_resource(
         labels=(*(label for label in labels if label in SENSITIVITIES), *guessed),
         guessed_labels=(*guessed, GENETICS) if is_genetics_guessed else guessed,
         labels_left_out=tuple(label for label in labels if label not in SENSITIVITIES),
+        local_labels=_local_labels_of(contents.own + contents.attached),
         is_withdrawn=is_entered_in_error(resource),
         missing=tuple(url for url in _missing_attachments(contents) if patient is None or not patient.has_entry(url)),
         guesses=tuple(dict.fromkeys(guess for guess in guesses if guess)),
@@ -317,6 +327,12 @@ def _labels_of(objects: _Objects) -> tuple[str, ...]:
             if label := _label(coding):
                 found |= dict.fromkeys(sensitivities_of(label) or (label,))
     return tuple(found)
+
+
+def _local_labels_of(objects: _Objects) -> tuple[str, ...]:
+    codings = (coding for _, each in objects for coding in _label_codings(each) if _label(coding))
+    codes = {_label(each).upper()[:64] for each in codings if not str(each.get("system")).startswith(_OF_HL7)}
+    return tuple(sorted(code for code in codes - _STANDARD_LABELS if not sensitivities_of(code)))
 
 
 def _label_codings(element: dict[str, Any]) -> Iterator[Any]:

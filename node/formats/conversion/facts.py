@@ -22,6 +22,7 @@ DERIVED_TYPES = (
 EXCERPT_PREFIX = "excerpt-"
 """Begins the resource id of an excerpt."""
 GAP_NOTICE_PREFIX = f"{EXCERPT_PREFIX}gap-"
+STAND_IN_PREFIX = "stand-in-"
 DISPUTED = "it contradicts another document or message, and is no correction; its sender must correct one of them"
 LEDGER_REFUSAL = "the ledger has refused a record"
 """Begins the reason of such a gap. Stored: do not reword it."""
@@ -106,6 +107,7 @@ class _FactContext:
         is_excerpt: it is a part of the original's text, and may repeat other facts.
         quotes: the facts that an excerpt is known to repeat.
         is_gap_notice: it is an excerpt that quotes nothing, so each reader of its section's facts may have it.
+        is_unlabelled: it stands in for allergies that the sender or a person has labelled, and takes no label.
         stay: it is the stay of its original, as an ``event`` such as an admission or as a mere ``update`` states it.
         visit_event: what the message of such a stay does to its visit; None for an update, and in C-CDA.
         rank: the position of a diagnosis among those of its message, from 1.
@@ -124,6 +126,7 @@ class _FactContext:
     is_excerpt: bool = False
     quotes: tuple["ClinicalFact", ...] = ()
     is_gap_notice: bool = False
+    is_unlabelled: bool = False
     stay: Literal["", "event", "update"] = ""
     visit_event: VisitEvent | None = None
     rank: int = 0

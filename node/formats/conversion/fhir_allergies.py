@@ -35,6 +35,12 @@ def redact_fhir_allergy(allergy: Json, record: str, *, hides_substance: bool = F
     return Conversion(format="fhir", facts=[ClinicalFact(drop_empty(resource), (record,))])
 
 
+def stand_in_for_fhir_allergy(allergy: Json, record: str) -> Conversion:
+    """Return the stand-in of an allergy that the sender or a person has labelled. Any word of it may be private."""
+    stand_in = ClinicalFact(build_stand_in() | _select(allergy, *_DATES), (record,), is_unlabelled=True)
+    return Conversion(format="fhir", facts=[stand_in] if is_current_allergy(allergy) else [])
+
+
 def _copy_reaction(reaction: Json) -> Json:
     signs = [*filter(_has_name, _objects_at(reaction, "manifestation"))]
     return _select(reaction, "substance", "severity", "onset") | {"manifestation": signs}

@@ -38,6 +38,7 @@ from node.formats.conversion.facts import (
     EXCERPT_PREFIX,
     FACTS_MAX,
     GAP_NOTICE_PREFIX,
+    STAND_IN_PREFIX,
     ClinicalFact,
     ClinicalFactStatus,
     Conversion,
@@ -260,6 +261,8 @@ def assign_fact_ids(conversion: Conversion, scope: str) -> Iterator[tuple[Clinic
         prefix = EXCERPT_PREFIX if fact.is_excerpt else ""
         if fact.is_gap_notice:
             prefix = GAP_NOTICE_PREFIX
+        elif fact.is_unlabelled:
+            prefix = STAND_IN_PREFIX
         yield fact, prefix + blake2b(name, digest_size=16).hexdigest()
 
 

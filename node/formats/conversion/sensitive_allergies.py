@@ -18,7 +18,9 @@ from node.formats.conversion.datatypes import (
 )
 from node.formats.conversion.excerpts import build_also_sent_excerpt
 from node.formats.conversion.facts import ClinicalFact, Json
+from node.formats.conversion.placeholders import is_no_known_allergy
 from node.formats.fhir.elements import values_at
+from node.summary_definition import DENIAL_CODES
 
 UNNAMED_SUBSTANCE = "Substance not named in this entry"
 _ADVICE = "Another entry may name it. Ask the patient about allergies before you prescribe."
@@ -86,7 +88,10 @@ def _lines_of(allergy: Json) -> Iterator[str]:
 
 
 def is_current_allergy(allergy: Json) -> bool:
-    """Tell whether no status ends or refutes it."""
+    """Tell whether no status ends or refutes it, and it does not say "no known allergy"."""
+    names = (*values_at(allergy, "code.coding.code"), *values_at(allergy, "code.text"))
+    if any(each in DENIAL_CODES or is_no_known_allergy({"text": str(each)}) for each in names):
+        return False
     statuses = (
         *values_at(allergy, "clinicalStatus.coding.code"),
         *values_at(allergy, "verificationStatus.coding.code"),

@@ -6,7 +6,8 @@ EHR keeps one choice: a Consent, or a type and form of CON segment. A *general* 
 * A choice can only restrict, or end such a restriction. Nothing here grants access.
 * The hospital's settings say what its forms and values mean. Otherwise the standard codes count.
 * A value that nobody has named is not "no opt-out". On a form about sharing it is ``undecided``: the desk reads it,
-  or the operator names it. So such a choice keeps its original, for ``read_again``.
+  or the operator names it. So such a choice keeps its original, for ``read_again``, and so does a ``task``.
+* A form that nobody has named is undecided too, if its name says that it refuses sharing. Other papers are ``unknown``.
 * An empty value is undecided only on a form for opting out, which an EHR may send just because she has signed it.
 
 Example: with ``"HIE OPT OUT" = "opt-out"``, the status ``A`` is an opt-out, ``X`` an opt-in, and ``Signed`` undecided.
@@ -31,6 +32,7 @@ A ``task`` is a refusal that a person must read. An ``unknown`` form is no task,
 A ``missing`` Consent has come before.
 """
 
+TASK_READINGS = ("task", "undecided")
 CON = "CON/"
 """Begins the source of a choice in a CON segment. Its type and its form follow."""
 OPT_OUT = "opt-out "
@@ -50,6 +52,10 @@ _LIMITS = ("data", "dataPeriod", "class", "code", "securityLabel", "documentType
 _TIME = re.compile(r"([0-9]{4,14})(?:\.[0-9]*)?([+-][0-9]{4})?")
 _REFUSING_STATUSES = {"R", "X", "L", "REFUSED", "RESCINDED", "DECLINED", "DENIED", "REVOKED", "OPTOUT", "OPTEDOUT"}
 """Refused, rescinded and limited in HL7's table 0498, and plain words in their place."""
+_SHARING = re.compile(r"\bHIE\b|EXCHANGE|SHARE|SHARING|DISCLOS|WEITERGABE|AUSTAUSCH|MITTLUNG")
+_REFUSAL = re.compile(r"\b(?:NO|NOT|NON)\b|REFUS|DECLIN|\bOBJECT|RESTRICT|REVO[CK]|WITHDRAW|\bKEIN|WIDERRUF|ABLEHN")
+_OPT_OUT = re.compile(r"OPT(?:ED|ING)? ?OUT|WIDERSPRUCH")
+"""Words in the names of forms, in English and German."""
 _STANDARD_STATUSES = {"A", "L", "R", "X", "P", "B"}
 """HL7's table 0498: active, limited, refused, rescinded, pending and bypassed."""
 _RELEASE_OF_INFORMATION = "001"
@@ -101,7 +107,7 @@ class PrivacyChoice:
         form, value: the names of its form, and its status or decision, as ``source.consent_forms`` has them.
         decided: when she has chosen, as a time of HL7 v2; empty if that is not stated.
         signature: differs if she has signed the same terms again.
-        original: of an undecided choice.
+        original: of an undecided choice, or of a task.
         holds_matches: it is undecided, and more likely an opt-out than not.
     """
 
@@ -189,7 +195,7 @@ def choice_in_consent(consent: dict[str, Any], today: date, forms: ConsentForms 
         value=value[:32],
         decided=_past_time(_as_hl7_time(dates[0] or dates[1]), today),
         signature=f"{status} {dates[0]}",
-        original=json.dumps(original).encode() if is_undecided else None,
+        original=json.dumps(original).encode() if reading in TASK_READINGS else None,
         holds_matches=is_undecided and forms.meaning_of(form) == "opt-out",
     )
 
@@ -234,7 +240,15 @@ def _read_consent(
         return "opt-out" if status == "active" and is_general and is_denial and not has_exception else "task"
     if listed or (status == "active" and (permits or meaning == "opt-in")):
         return "opt-in" if is_general else "ended"
-    return "undecided" if is_named and value else "unknown"
+    is_undecided = bool(value) if is_named else _may_refuse_sharing(form, value)
+    return "undecided" if is_undecided else "unknown"
+
+
+def _may_refuse_sharing(form: Iterable[str], value: str) -> bool:
+    """Tell by their words whether a form and its value may be an opt-out. A refused vaccine or operation is none."""
+    name = " ".join(re.findall("[A-Z]+", " ".join(form).upper()))
+    is_refusal = value == "N" or _REFUSAL.search(f"{name} {value.upper()}")
+    return bool(_OPT_OUT.search(name) or (is_refusal and _SHARING.search(name)))
 
 
 def _is_about_privacy(consent: dict[str, Any]) -> bool:
@@ -299,7 +313,7 @@ def choice_in_con_segment(segment: ConSegment, forms: ConsentForms = NO_FORMS) -
         value=segment.status[:32],
         decided=_past_time(segment.end if is_rescinded else segment.decided or segment.start, sent),
         signature=f"{segment.form_number} {segment.decided} {segment.start} {segment.end}",
-        original=segment if is_undecided else None,
+        original=segment if reading in TASK_READINGS else None,
         holds_matches=is_undecided and (forms.meaning_of(form) == "opt-out" or _may_refuse_release(segment)),
     )
 
@@ -336,7 +350,9 @@ def _read_con_status(segment: ConSegment, form: tuple[str, ...], forms: ConsentF
     if is_named and status and not (is_refusal and status in _STANDARD_STATUSES):
         return "undecided"
     # On another paper, such as a living will, "no" says that she has none.
-    return "task" if is_refusal or (is_release and status in ("N", "NO")) else "unknown"
+    if is_refusal or (is_release and status in ("N", "NO")):
+        return "task"
+    return "undecided" if not is_named and _may_refuse_sharing(form, status) else "unknown"
 
 
 def _may_refuse_release(segment: ConSegment) -> bool:

@@ -18,6 +18,7 @@ assigned here afterwards, so the order of the lines matters. The caller starts `
 
 from collections.abc import Iterator
 from functools import partial
+from itertools import filterfalse
 from typing import Any, NamedTuple
 
 from caretrace.answers.status import NodeCondition
@@ -73,6 +74,7 @@ from node.hospital.ehr.stays.situation import SituationReader
 from node.hospital.ehr.stays.worker import TreatmentWorker
 from node.hospital.ehr.worklist import IdentityReviewWorklist
 from node.hospital.member.context import MemberContext
+from node.hospital.member.unknown_codes import CODES_MAX
 from node.hospital.member.workers import Worker
 from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.people.lost_mrns import ChartsMissingMrnScanner
@@ -126,6 +128,7 @@ class EhrConnector:
         mrn_index = ingest.mrn_index
         self._expects_sharing = config.expect_sharing
         self.unknown_record_labels = ingest.unknown_labels
+        self._held = ingest.held
         intake = EhrIngester(ingest)
         self.client = ehr = EhrClient(home, settings, context.wall_ms, sleep_blocking)
         self.progress = progress = SyncStateStore(data_keys)
@@ -224,6 +227,7 @@ class EhrConnector:
             self.activations,
             self.unassigned,
             self.moved_visits,
+            self._held.doubts,
         )
         self.matches = MatchedChartFinder(context, index, self.pulls.triggers, self.named_matches)
         gaps.awaited = self.matches.awaited_hospitals
@@ -318,6 +322,11 @@ class EhrConnector:
         if self._expects_sharing and (count := self.index.store.opt_outs.count_unknown_forms()):
             text = f"the EHR sends consent forms or values whose meaning the node does not know ({count})"
             yield report_condition("consent_forms_unknown", text)
+        if codes := sorted(filterfalse(self._held.conversion_settings.label_of_code, self._held.doubts.codes())):
+            text = (
+                f"other hospitals' treatments read no records with these local codes: {ascii(codes[:CODES_MAX])[1:-1]}"
+            )
+            yield report_condition("confidentiality_codes_unknown", text)
         if count := self._count_not_ingested():
             text = f"some EHR data could not be ingested ({count})"
             yield report_condition("not_ingested", text)

@@ -55,6 +55,9 @@ from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.partial_refusals import PartialRefusal
 from node.hospital.people.person import BY_MERGE
 from node.hospital.people.unclaimed import OBJECTED
+from node.hospital.records.labels.sensitive import current_records
+from node.hospital.records.release.policy_factory import hides_topic
+from node.hospital.records.store.doubts import SCAN, DoubtStore
 from node.ledger.contracts.entries import CUSTODIANS, is_member_or_successor
 from node.ledger.contracts.record_state import require_record
 from node.ledger.contracts.signers import is_unclaimed_patient
@@ -70,6 +73,7 @@ _URGENCY = (
     "moved_visit",
     "unknown_choice",
     "refusal",
+    "scan",
     "match",
     "duplicate",
     "merge",
@@ -150,6 +154,7 @@ class IdentityReviewWorklist:
         activations: ChartActivationService,
         unassigned: UnassignedRecords,
         moved_visits: MovedVisits,
+        doubts: DoubtStore,
     ) -> None:
         self._context = context
         self._index = index
@@ -163,6 +168,7 @@ class IdentityReviewWorklist:
         self._activations = activations
         self._unassigned = unassigned
         self._moved_visits = moved_visits
+        self._doubts = doubts
 
     async def show_tasks(self, chart: bytes | None = None) -> Worklist:
         """Return the open tasks; or all links of a ``chart``, whose decided ones can be undone.
@@ -241,6 +247,7 @@ class IdentityReviewWorklist:
             tasks += (self._letter_task(*each) for each in letters.items())
             tasks += self._assignment_tasks(theirs)
             tasks += map(self._refusal_task, self._store.opt_outs.tasks.waiting())
+            tasks += self._scan_tasks()
             tasks.sort(key=lambda each: (_URGENCY.index(each.kind), each.first.mrn))
             return {self._task_id(each): each for each in tasks}
 
@@ -389,7 +396,7 @@ class IdentityReviewWorklist:
     def _refusal_task(self, refusal: PartialRefusal) -> _Task:
         """Return the task for a choice in the EHR. Its kind depends on whether its source is an opt-out in force.
 
-        If not, it is a form with an unknown value (it has an ``original``), or a refusal with limits. If so, a
+        If not, it is a form with an unknown value, or a refusal that the node cannot apply. If so, a
         permission may have followed it, or the EHR no longer shows it as it was.
         """
 
@@ -398,7 +405,7 @@ class IdentityReviewWorklist:
 
         task = partial(_Task, first=self._store.load(refusal.mrn), source=refusal.source)
         if refusal.source not in self._store.registrar.protections.opt_out_sources([refusal.mrn]):
-            if refusal.original:
+            if refusal.original and not refusal.is_refusal:
                 confirm = partial(self._store.opt_outs.confirm_opt_out, mrns_of_patient(self._store, refusal.mrn))
                 return task(kind="unknown_choice", actions={"end": close, "done": partial(confirm, refusal)})
             return task(kind="refusal", actions={"done": close})
@@ -406,6 +413,15 @@ class IdentityReviewWorklist:
         if refusal.has_unclear_order:
             return task(kind="unclear_opt_out", actions={"end": end, "done": close})
         return task(kind="stale_opt_out", actions={"end": end})
+
+    def _scan_tasks(self) -> Iterator[_Task]:
+        """The desk has no decision: somebody who may read these records must label them."""
+        state = self._context.state
+        for chart in self._doubts.charts_with_scans():
+            if hides_topic(state, chart, self._index.person_of(chart).restricting):
+                scans = (each for each, _ in current_records(state, chart) if SCAN in self._doubts.of_record(each))
+                if records := (*map(IdKind.RECORD.id, scans),):
+                    yield _Task(kind="scan", first=self._entry_of(chart), records=records, actions={})
 
     def _opt_out_tasks(self, chart: bytes) -> Iterator[_Task]:
         protections = self._store.registrar.protections

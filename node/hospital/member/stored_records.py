@@ -41,6 +41,7 @@ class StoredRecordProgress(Struct, frozen=True, kw_only=True):
     is_complete: bool = False
     found: tuple[bytes, ...] = ()
     revision: int = 0
+    settings: bytes = b""
 
 
 def declare_progress(name: str, content: str) -> ValueFamily[bytes, StoredRecordProgress]:
@@ -68,11 +69,13 @@ class StoredRecordWorker(Worker[bytes]):
     Attributes:
         progress: its row, from ``declare_progress``.
         revision: a release raises it to have all records checked again.
+        settings: a digest of the settings on which ``find`` depends. A change has the same effect.
         corrections_at_once: a correction mostly waits for a block, so several can run together.
     """
 
     progress: ClassVar[ValueFamily[bytes, StoredRecordProgress]]
     revision: ClassVar[int] = 0
+    settings = b""
     corrections_at_once: ClassVar[int] = 1
     needs_current_ledger = True
     retry_s = 60.0
@@ -124,9 +127,9 @@ class StoredRecordWorker(Worker[bytes]):
 
     def _load(self) -> StoredRecordProgress:
         stored = self._row.get(ONLY) or StoredRecordProgress()
-        if stored.revision == self.revision:
+        if (stored.revision, stored.settings) == (self.revision, self.settings):
             return stored
-        return StoredRecordProgress(found=stored.found, revision=self.revision)
+        return StoredRecordProgress(found=stored.found, revision=self.revision, settings=self.settings)
 
     def _check_next(self, progress: StoredRecordProgress) -> StoredRecordProgress:
         following = LedgerIndex(self._context.ledger).list_records(self._context.member, progress.after)

@@ -19,7 +19,7 @@ import trio
 from msgspec import structs
 
 from node.formats.fhir.consent_forms import ConsentForms
-from node.formats.fhir.privacy_choices import PrivacyChoice, Reading, opt_out_flags, read_again
+from node.formats.fhir.privacy_choices import TASK_READINGS, PrivacyChoice, Reading, opt_out_flags, read_again
 from node.hospital.member.threads import in_thread
 from node.hospital.people.opt_out_rules import (
     StoredChoice,
@@ -29,7 +29,7 @@ from node.hospital.people.opt_out_rules import (
     refusals_in_force,
     standing_of,
 )
-from node.hospital.people.partial_refusals import TASK_READINGS, UNCLEAR_ORDER, PartialRefusal, PartialRefusalStore
+from node.hospital.people.partial_refusals import UNCLEAR_ORDER, PartialRefusal, PartialRefusalStore
 from node.hospital.people.protections import PatientProtections
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.table_rules import BY_MRN, Drop, Erase

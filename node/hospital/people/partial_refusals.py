@@ -1,4 +1,7 @@
-"""Stores the choices in the EHR that the node cannot apply by itself, so that each is one task for the desk."""
+"""Stores the choices in the EHR that the node cannot apply by itself, so that each is one task for the desk.
+
+While a patient has an open task, all her records are in doubt (``release_policy``).
+"""
 
 from collections.abc import Iterable, Iterator
 from hashlib import sha256
@@ -6,14 +9,13 @@ from hashlib import sha256
 import msgspec
 from msgspec.structs import replace
 
-from node.formats.fhir.privacy_choices import ChoiceOriginal, PrivacyChoice
+from node.formats.fhir.privacy_choices import TASK_READINGS, ChoiceOriginal, PrivacyChoice
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.table_rules import BY_MRN, Erase, Import, Merger
 from node.hospital.vault.tables import Table
 
 KEPT_MAX = 64
 """Above this number under one MRN, the oldest done tasks are dropped. Open ones always stay."""
-TASK_READINGS = ("task", "undecided")
 UNCLEAR_ORDER = "unclear order"
 """The terms of a task about a general refusal that a permission may have followed."""
 
@@ -21,7 +23,7 @@ UNCLEAR_ORDER = "unclear order"
 class PartialRefusal(msgspec.Struct, frozen=True):
     """Where the desk finds a refusal, and a digest of its terms. It stays when it ``is_done``, because of resends.
 
-    An undecided choice has its ``original``, and perhaps ``holds_matches``.
+    With its ``original``, naming the form can decide it. It is undecided, unless it ``is_refusal``.
     """
 
     mrn: str
@@ -30,6 +32,7 @@ class PartialRefusal(msgspec.Struct, frozen=True):
     is_done: bool = False
     original: ChoiceOriginal | None = None
     holds_matches: bool = False
+    is_refusal: bool = False
 
     @property
     def has_unclear_order(self) -> bool:
@@ -39,9 +42,9 @@ class PartialRefusal(msgspec.Struct, frozen=True):
 
 def _task_for(mrn: str, choice: PrivacyChoice) -> PartialRefusal:
     # What the desk has decided about one signature does not hold for the next.
-    terms = (choice.terms, choice.value, choice.signature) if choice.original else (choice.terms,)
-    digest = _digest(" ".join(terms))
-    return PartialRefusal(mrn, choice.source, digest, original=choice.original, holds_matches=choice.holds_matches)
+    is_refusal = choice.reading == "task"
+    digest = _digest(choice.terms if is_refusal else f"{choice.terms} {choice.value} {choice.signature}")
+    return PartialRefusal(mrn, choice.source, digest, False, choice.original, choice.holds_matches, is_refusal)
 
 
 def _digest(terms: str) -> str:

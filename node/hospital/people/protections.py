@@ -13,15 +13,15 @@ original as it is, because the merge may be wrong. Releases up to 0.13.2 stored 
 
 The *policy* says what a protection does. With ``closed``, the patient gets no unclaimed chart, and an emergency reads
 only if she has a key. With ``emergency``, consents and emergencies permit reads, but no treatment does. With ``open``,
-only an opt-out counts, and as under ``emergency``. ``policy_for`` also returns ``open`` for a patient who is not
-protected.
+it does nothing. An opt-out has a policy of its own, which is never ``open``, and the stricter one counts.
+``policy_for`` also returns ``open`` for a patient who is not protected.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from threading import RLock
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, get_args
 
 from node.formats.fhir.mrn import DESK_SYSTEM, Mrn, is_resource_id, normalise_mrn
 from node.formats.fhir.patient_matching import patient_security_labels
@@ -40,7 +40,7 @@ from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.table_rules import Import, Keep, Key, Merger, Stage
 from node.hospital.vault.tables import Table
 from node.ledger.views.access import PractitionerChartRights
-from node.settings.config import ProtectionPolicy
+from node.settings.config import EhrSettings, ProtectionPolicy
 
 PROTECTED = "patient.protected"
 FORGOTTEN = "patient.forgotten"
@@ -54,6 +54,7 @@ _DELIVERED = "delivery"
 _FORGOTTEN = "forgotten"
 _MOVED_OBJECTION = "moved objection"
 _NO_PROTECTIONS = {_FORGOTTEN, _MOVED_OBJECTION}
+_STRICTEST = EhrSettings()
 _FROM = " from "
 _MERGE = "merge"
 MERGE_MARK = _MERGE + _FROM
@@ -110,7 +111,7 @@ class PatientProtections:
     """The protection flags at one hospital. The methods that are not async block on the disk.
 
     Attributes:
-        policy: the setting ``source.protected_patients``.
+        policy, opt_out_policy: the settings for protections and for opt-outs.
         unknown_labels: the labels of Patients that neither protect nor are ordinary. Most are harmless, such as
             ``HTEST``, and an EHR may put one on everybody. So they close no chart, but the operator's status has them.
         on_change: called after ``learn`` has changed a flag.
@@ -122,14 +123,15 @@ class PatientProtections:
     on_flagged = RequiredHook[Callable[[Sequence[str]], Awaitable[None]]]()
 
     def __init__(
-        self, data_keys: DataKeyStore, policy: ProtectionPolicy = "closed", wall_ms: Callable[[], int] = lambda: 0
+        self, data_keys: DataKeyStore, settings: EhrSettings = _STRICTEST, wall_ms: Callable[[], int] = lambda: 0
     ) -> None:
         """Store them with the data keys, so that every backup has them."""
         self._rows = PROTECTIONS.open(data_keys)
         self._relations = ChartRelationStore(data_keys)
         self._mrn_index = MrnIndex(data_keys)
         self._wall_ms = wall_ms
-        self.policy = policy
+        self.policy = settings.protected_patients
+        self.opt_out_policy = settings.opt_out_policy
         self.unknown_labels = UnknownCodeCounts()
         self.on_change: Callable[[], None] = lambda: None
 
@@ -148,10 +150,9 @@ class PatientProtections:
 
     def policy_under(self, mrns: Iterable[str]) -> ProtectionPolicy:
         """Like ``policy_for``, but without the rest of the group. It only tells where a protection is."""
-        reasons = {*filter(_protects, self._reasons(mrns))}
-        if self.policy == "open" and any(reason.startswith(OPT_OUT) for reason in reasons):
-            return "emergency"  # The hospital may overrule its own labels, but not her refusal.
-        return self.policy if reasons else "open"
+        reasons = filter(_protects, self._reasons(mrns))
+        policies = {self.opt_out_policy if reason.startswith(OPT_OUT) else self.policy for reason in reasons}
+        return min(policies, key=get_args(ProtectionPolicy).index, default="open")
 
     def opt_out_sources(self, mrns: Iterable[str]) -> dict[str, bool]:
         """Return where the EHR has stated a patient's general refusals: True for her own, False if inherited."""

@@ -47,6 +47,8 @@ class ChartRestrictions(msgspec.Struct, frozen=True, kw_only=True):
         opens_in_emergency: all its freezes let break-glass access through.
         objected_ms: when the patient has opted out.
         frozen_account: the account that has activated it, while that account's own chart is frozen.
+        is_paused: she may have opted out, so all its records are in doubt (``release_policy``).
+        doubts: the causes for which single records may be (``store.doubts``).
         lapsed: its consents that have ended while block time stood still.
     """
 
@@ -57,6 +59,8 @@ class ChartRestrictions(msgspec.Struct, frozen=True, kw_only=True):
     protection: ProtectionPolicy = "open"
     related_charts: RelatedCharts = RelatedCharts()
     frozen_account: bytes | None = None
+    is_paused: bool = False
+    doubts: frozenset[str] = frozenset()
     lapsed: frozenset[bytes] = frozenset()
 
     @property
@@ -188,7 +192,10 @@ class ReaderRights:
     @property
     def may_have_unlisted_records(self) -> bool:
         """Whether single records can have an ``UnlistedCause``. No record is then listed without this hospital."""
-        is_hidden = self._restrictions.is_confidential and not self._is_own_staff
+        restrictions = self._restrictions
+        is_hidden = not self._is_own_staff and (
+            restrictions.is_confidential or restrictions.is_paused or bool(restrictions.doubts)
+        )
         return self.on_ledger.is_under_way and (is_hidden or self._may_be_excluded_elsewhere)
 
     def covers_all_of(self, categories: set[str]) -> bool:

@@ -26,6 +26,7 @@ export function searchForm(here) {
     found.replaceChildren(...present([
       h('h2', {}, words(patients.length ? 'search.found' : everywhere || isForConsent ? 'search.nobodyAnywhere' : 'search.nobody', { count: isOnePerson && only ? 1 : patients.length })),
       !isOnePerson && h('p', {}, words('search.several')),
+      everywhere && !patients.length && h('p', {}, words('search.notShown')),
       isForConsent && !patients.length && h('p', {}, words('search.onlyExact')),
       everywhere && !/\p{L}[\s,.]+\p{L}/u.test(typed.name) && h('p', { role: 'alert', id: 'needs-given' }, words('search.needsGiven')),
       unanswered.length > 0 && h('p', { role: 'alert' }, words('search.silent', { hospitals: here.names.hospitals(unanswered) })),

@@ -76,7 +76,7 @@ class EhrPatientDirectory:
         people = list[EhrPerson]()
         is_complete = await self._ask_ehr(partial(self._learn, query, people), WAIT_S)
         # Only under this setting can an opt-out keep an emergency from finding a patient.
-        if self._index.store.registrar.protections.policy == "closed":
+        if self._index.store.registrar.protections.opt_out_policy == "closed":
             # An emergency goes on without them. The first pull asks again.
             with trio.move_on_after(EMERGENCY_OPT_OUTS_WAIT_S):
                 await self._read_opt_outs(people)

@@ -375,8 +375,12 @@ class Hl7MessageStore:
 
     def _must_have_no_chart(self, mrns: Sequence[str]) -> bool:
         registrar = self._index.store.registrar
-        is_protected = registrar.protections.policy_for(mrns) != "open"
-        return is_protected or bool(registrar.objections.find(mrns)) or registrar.is_forgotten(mrns)
+        protections = registrar.protections
+        # An emergency that may find a protected patient needs her allergies.
+        is_closed = protections.policy_for(mrns) == "closed" or bool(
+            protections.opt_out_sources(protections.group_mrns(mrns))
+        )
+        return is_closed or bool(registrar.objections.find(mrns)) or registrar.is_forgotten(mrns)
 
     def _is_erased(self, patient: bytes, name: str) -> bool:
         chart = IngestRecordLookup(self._components.fact_store, patient)

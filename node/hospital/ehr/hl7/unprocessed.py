@@ -120,10 +120,10 @@ class UnprocessedMessageEffects:
 
         A permit with a ``case`` is an emergency's. One with a real consent is never barred.
         """
-        policy = self._settings.protected_patients
+        policy = self._settings.opt_out_policy if entry.opts_out else self._settings.protected_patients
         if permit.case:
             return policy == "closed" and is_unclaimed_patient(self._context.state, chart)
-        return (policy != "open" or entry.opts_out) and permit.consent == BY_TREATMENT
+        return policy != "open" and permit.consent == BY_TREATMENT
 
     def _misfiled_versions(self, chart: bytes, reports: Sequence[InboxEntry]) -> set[bytes]:
         messages = filter(None, map(self._inbox.message, reports))

@@ -6,8 +6,8 @@ Begin with ``converter``. It carries out the ``plan`` that ``planner`` makes for
 * Content: ``list_status``, ``order_status`` and ``restatements`` add what other originals say of a fact.
 * Labels: ``fact_labels`` has those of a fact's context, and ``later_labels`` those that it got afterwards.
   ``label_origins`` tells which are only guessed, and ``allergy_labels`` which an allergy no longer needs.
-* ``pending_allergies`` finds the allergies that a guessed label hides until their conversion.
+* ``pending_allergies`` finds the allergies that a label hides until their conversion.
 * ``retractor`` applies what a message takes back although it must not be stored.
-* ``upgrade`` converts stored originals again, once, if this release derives other facts from them.
-  ``misread`` finds the messages of which an earlier release has lost text.
+* ``upgrade`` goes through the stored records after a change of the release or the settings. ``stored_labels`` finds
+  those that lack a label, and ``misread`` the messages of which an earlier release has lost text.
 """

@@ -37,7 +37,7 @@ class OriginalTopics:
     def metadata_for(self, patient: bytes, conversion: Conversion, fact: ClinicalFact) -> RecordMetadata:
         """Return what a fact's context says about it. No reader may miss an allergy because of a guess."""
         guessed = set[str]()
-        inherited = self.stated & self.labels
+        inherited = frozenset() if fact.is_unlabelled else self.stated & self.labels
         # An allergy gets only the stated labels. Other facts also get the topics that are guessed for their context.
         if not fact.is_about_allergy or fact.inherits_labels:
             guessed = {*conversion.topics, *fact.topics}.difference(self.denied)

@@ -1,10 +1,10 @@
-"""Finds the allergies that a guessed label hides until their conversion is committed.
+"""Finds the allergies that a label hides until their conversion is committed.
 
 The answer is the same for all readers, so it reveals no exclusion.
 
-An original or an allergy in FHIR is closed to readers who are excluded from one of its labels. If that label is only
-guessed, the conversion gives them the allergy without the sensitive words. Until then, they get a gap: ``copying``
-while the conversion is under way, and ``refused`` if the ledger does not let this member add the record.
+An original or an allergy in FHIR is closed to readers who are excluded from one of its labels. The conversion gives
+them the allergy without the sensitive words, or a stand-in. Until then, they get a gap: ``copying`` while the
+conversion is under way, and ``refused`` if the ledger does not let this member add the record.
 """
 
 import logging
@@ -18,7 +18,6 @@ from node.formats.analysis.identity_keys import NOT_STRICT
 from node.formats.analysis.sensitive_topics import GENETICS
 from node.hospital.member.threads import in_thread
 from node.hospital.records.conversion.converter import ConversionWorker
-from node.hospital.records.conversion.label_origins import LabelOrigins
 from node.hospital.records.conversion.plan import UNREADABLE
 from node.hospital.records.conversion.planning.workspace import is_fhir_allergy
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
@@ -126,16 +125,12 @@ class PendingAllergies:
             return False
         row = table.find_original(versions[0])
         if row and row.is_done and row.version == version:
-            return row.frees_allergies and row.has_refused_allergy
+            return row.has_refused_allergy
         entry = require_record(components.ledger.state, version)
-        if role := table.role_of(entry):
-            # With ``LABELLED`` too, the sender or a person has set the label, and no conversion frees the allergy.
-            return role == ConversionRoleFlags.ORIGINAL
+        if ConversionRoleFlags.ORIGINAL in table.role_of(entry):
+            return True
         if not is_fhir_allergy(components, version):
             return False
         chart = IngestRecordLookup(components.fact_store, entry.patient)
         record = IdKind.RECORD.id(versions[0])
-        labels = chart.topics(record).all - NOT_STRICT
-        if not (labels and chart.current(record)):
-            return False
-        return LabelOrigins(components, chart).are_all_guessed(record, labels)
+        return bool(chart.topics(record).all - NOT_STRICT and chart.current(record))

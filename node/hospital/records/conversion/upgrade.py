@@ -1,7 +1,7 @@
-"""Converts those stored originals again of which this release derives something else than an earlier one did.
+"""Labels and converts those stored records again for which another release or other settings gave another result.
 
-An *upgrade rule* looks at one version that this member holds or has held, and returns the originals to convert again.
-A release that adds a rule to ``ReconversionWorker`` raises its ``revision``.
+An *upgrade rule* looks at one version that this member holds or has held, and returns the records that need it.
+A release that adds a rule, or that labels differently, raises the ``revision`` of ``ReconversionWorker``.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -16,6 +16,7 @@ from node.hospital.records.conversion.misread import find_misread_message, leave
 from node.hospital.records.conversion.planning.naming import find_reworded_procedure
 from node.hospital.records.conversion.planning.other_times import find_stored_orphans
 from node.hospital.records.conversion.planning.twins import find_stored_twins
+from node.hospital.records.conversion.stored_labels import add_missing_labels, find_labelled_allergies, find_unlabelled
 from node.hospital.records.ingest.planner import IngestError
 from node.hospital.records.ingest.request import IngestComponents
 from node.ledger.contracts.record_state import load_versions, require_record
@@ -23,18 +24,33 @@ from node.ledger.contracts.record_state import load_versions, require_record
 UpgradeRule = Callable[[IngestComponents, bytes], Iterable[bytes]]
 """It blocks. After an interruption, it may see a version twice."""
 
-RULES: tuple[UpgradeRule, ...] = (find_stored_twins, find_misread_message, find_stored_orphans, find_reworded_procedure)
+
+def _find_converted_with_settings(components: IngestComponents, version: bytes) -> list[bytes]:
+    """Nothing says with which settings an original was converted."""
+    held = components.held
+    return [version] if held.conversion_settings.changes_facts and held.derivations.find_original(version) else []
+
+
+RULES: tuple[UpgradeRule, ...] = (
+    find_stored_twins,
+    find_misread_message,
+    find_stored_orphans,
+    find_reworded_procedure,
+    find_labelled_allergies,
+    _find_converted_with_settings,
+    find_unlabelled,
+)
 
 
 class ReconversionWorker(StoredRecordWorker):
-    """Its jobs are originals, and facts whose labels their twins may lack, by their first versions."""
+    """Its jobs are originals, and records that lack labels or whose twins may, by their first versions."""
 
     name = "reconversions"
     progress = declare_progress(
         "originals converted again",
         "how far the stored originals were [converted](conversion.md) again after an upgrade",
     )
-    revision = 1
+    revision = 2
     corrections_at_once = 8
 
     def __init__(
@@ -47,6 +63,7 @@ class ReconversionWorker(StoredRecordWorker):
     ) -> None:
         """``may_add`` tells whether the ledger lets this member add records to a chart. Both functions block."""
         super().__init__(context, components.fact_store.data_keys)
+        self.settings = components.held.conversion_settings.digest
         self._components = components
         self._conversions = conversions
         self._may_add = may_add
@@ -61,7 +78,9 @@ class ReconversionWorker(StoredRecordWorker):
 
     @override
     async def correct(self, record: bytes) -> bool:
-        """Convert an original, unless its chart takes no records: a fact would be withdrawn, and not replaced."""
+        """Label a record. Convert it unless its chart takes no records: a fact would be withdrawn, and not replaced."""
+        if not await add_missing_labels(self._components, record):
+            return False
         chart = require_record(self._context.state, record).patient
         if await in_thread(lambda: self._may_add(chart) and not self._has_opted_out(chart), reads_only=True):
             return await self._conversions.convert(record, again=True) and await self._conversions.label_twins(record)

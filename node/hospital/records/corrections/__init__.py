@@ -1,5 +1,5 @@
 """Mends stored records.
 
 ``misfiled`` corrects those that were mixed up, and ``withdrawal`` withdraws those entered in error. ``copies`` closes
-the copies of a misfiled record. ``stored_letters`` gives older letters the labels that they get today.
+the copies of a misfiled record.
 """

@@ -13,6 +13,7 @@ import msgspec
 
 from caretrace.protocol.codes import SENSITIVITIES, supported_categories
 from node.formats.analysis.classification import (
+    UNREAD,
     WRITTEN,
     Classification,
     ClassificationHints,
@@ -21,12 +22,15 @@ from node.formats.analysis.classification import (
     mentions_day,
     sort_strictest_first,
 )
+from node.formats.analysis.contents import starts_like_hl7v2
 from node.formats.analysis.identity_keys import NOT_STRICT, RESULTS
 from node.formats.analysis.large_files import read_stream_as_resource
 from node.formats.analysis.sensitive_topics import GENETICS
+from node.formats.conversion.settings import ConversionSettings
 from node.hospital.member.custodian import Custodian
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.labels.tags import decode_label_tags
+from node.hospital.records.store.doubts import SCAN, DoubtStore
 from node.hospital.records.store.held_records import (
     HeldRecords,
     RecordCategoriesAndDates,
@@ -70,6 +74,26 @@ def classify_with_metadata(
         is_written_date=clinical_dates_of(resource, year_max).guess == WRITTEN,
     )
     return joined, found
+
+
+def with_doubts(
+    metadata: RecordMetadata,
+    resource: dict[str, Any] | None,
+    found: Classification | None,
+    settings: ConversionSettings,
+) -> RecordMetadata:
+    """Add the labels that a record's local codes stand for, and the causes of doubt. A picture has no ``resource``."""
+    meant = {code: settings.label_of_code(code) for code in (found.local_labels if found else ())}
+    labels = dict.fromkeys(
+        (*metadata.sensitivities, *(each for each in meant.values() if each not in {"", *NOT_STRICT}))
+    )
+    doubts = [code for code, label in meant.items() if not label]
+    # No other hospital gets a message. Its files become records of their own.
+    is_message = isinstance(data := (resource or {}).get("data"), bytes) and starts_like_hl7v2(data)
+    # Whoever rules out a topic has looked at the record.
+    if (found is None or UNREAD in found.guesses) and not (is_message or metadata.not_about):
+        doubts.append(SCAN)
+    return replace(metadata, sensitivities=(*labels,), doubts=(*doubts,))
 
 
 # --- Labels of records that belong together ---------------------------------------------------------------------------
@@ -217,6 +241,8 @@ class RuledOutLabelStore:
         denied = tuple(sorted(set(topics)))
         if denied != self.find(record):
             _RULED_OUT.open(self._data_keys).put(self._first_version(record), " ".join(denied))
+        if denied:
+            DoubtStore(self._ledger.state, self._data_keys).settle(record, (SCAN, *denied))
 
     def applied(self, record: bytes, metadata: RecordMetadata) -> RecordMetadata:
         """Return the metadata for a record's correction, without denied topics that were only guessed again."""
@@ -299,7 +325,7 @@ class ClassificationReviewer:
             FhirError: the resource is ambiguous, so that two programs could read it differently.
         """
         entry = RECORDS.get(self._ledger.state, record)
-        if entry is None or not self._is_current(record, entry):
+        if entry is None or not self.is_current(record, entry):
             return None
         resource = read_stream_as_resource(self._held.content(record, entry))
         if resource is None:
@@ -314,6 +340,7 @@ class ClassificationReviewer:
             patient=entry.patient, categories=() if is_unrecognised else stated, days=days, not_about=denied
         )
         right, found = classify_with_metadata(resource, metadata, self._wall_ms(), version_in_force(self._ledger.state))
+        right = with_doubts(right, resource, found, self._held.conversion_settings)
         if is_unrecognised:
             right = replace(right, categories=sort_strictest_first((*right.categories, UNRECOGNISED)))
         checks = {
@@ -333,7 +360,8 @@ class ClassificationReviewer:
             is_withdrawn=found.is_withdrawn,
         )
 
-    def _is_current(self, record: bytes, entry: RecordEntry) -> bool:
+    def is_current(self, record: bytes, entry: RecordEntry) -> bool:
+        """Tell whether a version is this member's, the newest of its record, and not erased."""
         state = self._ledger.state
         return (
             is_member_or_successor(self._custodian.member, entry.custodian, state)

@@ -64,7 +64,7 @@ from node.formats.fhir.patient_matching import (
 from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.member.threads import in_thread
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
-from node.hospital.records.ingest.classification import RecordClassificationReview, classify_with_metadata
+from node.hospital.records.ingest.classification import RecordClassificationReview, classify_with_metadata, with_doubts
 from node.hospital.records.ingest.executor import IngestExecutor
 from node.hospital.records.ingest.medicines import find_referenced_medication, read_record_json, with_inlined_medication
 from node.hospital.records.ingest.patient_check import find_patient_mismatch, has_unverifiable_patient
@@ -96,6 +96,7 @@ from node.hospital.records.ingest.request import (
 )
 from node.hospital.records.ingest.uploads import RecordMetadata, UploadedRecord
 from node.hospital.records.store.derivation_table import ConversionRoleFlags
+from node.hospital.records.store.doubts import SCAN
 from node.hospital.records.store.id_checks import fingerprint_of
 from node.hospital.records.store.record_identity import SEVERAL, DeliveryOptions
 from node.ledger.contracts.entries import RECORDS, RecordEntry
@@ -224,11 +225,13 @@ class IngestService:
         Raises:
             IngestError: the record itself states one of them, or nothing about the record was guessed.
         """
-        if reviewed is None:
+        if reviewed:
+            _require_guessed(topics, reviewed.right)
+            topics = reviewed.right.not_about
+        elif SCAN not in await in_thread(self._components.held.doubts.of_record, record):
             detail = "this record has no inferred labels: it was corrected since, or the node cannot read it"
             raise IngestError(IngestErrorKind.INVALID, "request.invalid", detail, field="not_about")
-        _require_guessed(topics, reviewed.right)
-        await in_thread(self._components.classification_reviewer.denied.keep, record, reviewed.right.not_about)
+        await in_thread(self._components.classification_reviewer.denied.keep, record, topics)
 
     def _reading(self, size_bytes: int) -> AbstractAsyncContextManager[object]:
         return self._large if size_bytes > SMALL_BYTES_MAX else nullcontext()
@@ -373,9 +376,10 @@ class IngestService:
             chart_records = IngestRecordLookup(
                 known, patient, size_bytes or max(len(each.content) for each in deliveries)
             )
-            return IngestPlanner(known, chart_records, self._components.wall_ms(), options.reimported_ids).plan(
-                [*map(self.classify, deliveries)]
-            )
+            settings = self._components.held.conversion_settings
+            return IngestPlanner(
+                known, chart_records, self._components.wall_ms(), settings, options.reimported_ids
+            ).plan([*map(self.classify, deliveries)])
 
         plan = await in_thread(make)
         plan.patient_mrns = options.patient_mrns
@@ -610,12 +614,14 @@ class IngestService:
             metadata = await in_thread(
                 self._components.classification_reviewer.denied.applied, metadata.amends, metadata
             )
+        settings = self._components.held.conversion_settings
         if resource is None:
-            return metadata, (UNREAD,)
+            return with_doubts(metadata, None, None, settings), (UNREAD,)
         if metadata.amends and not metadata.categories:
             metadata = replace(metadata, categories=self._components.uploads.complete_metadata(metadata).categories)
         version = version_in_force(self._components.ledger.state)
         filed, found = await in_thread(classify_with_metadata, resource, metadata, self._components.wall_ms(), version)
+        filed = with_doubts(filed, resource, found, settings)
         if found.is_withdrawn and metadata.amends is None:
             raise _error_of_withdrawal()
         _require_few_labels(filed)

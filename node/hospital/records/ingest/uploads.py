@@ -35,8 +35,9 @@ from caretrace.protocol.record import (
     RepeatingRecord,
 )
 from caretrace.protocol.transaction import joint_ids
-from node.formats.analysis.classification import sort_strictest_first
+from node.formats.analysis.classification import security_labels, sort_strictest_first
 from node.formats.analysis.identity_keys import new_content_hasher
+from node.formats.fhir.file_formats import UNREADABLE
 from node.formats.text_extraction import decode_stored
 from node.hospital.member.batching import RequestBatcher
 from node.hospital.member.context import MemberContext
@@ -45,6 +46,7 @@ from node.hospital.records.ingest.registrations import PendingRegistration, Reco
 from node.hospital.records.labels.service import LabelTagService
 from node.hospital.records.labels.tags import Group, consent_tags_by_sensitivity, without_labels
 from node.hospital.records.store.derivation_table import ConversionRoleFlags
+from node.hospital.records.store.doubts import VERY_RESTRICTED, DoubtStore
 from node.hospital.records.store.file_names import store_file_name
 from node.hospital.records.store.held_records import (
     RecordCategoriesAndDates,
@@ -107,6 +109,7 @@ class RecordMetadata:
         repeats: the erased record that this one adds again.
         fingerprint: what shows that it is sent again, should it be lost.
         role: whether it is to be converted, or was derived by a conversion.
+        doubts: the causes in its content (``store.doubts``).
     """
 
     patient: bytes
@@ -123,12 +126,20 @@ class RecordMetadata:
     fingerprint: Fingerprint = NO_FINGERPRINT
     role: ConversionRoleFlags = ConversionRoleFlags.NONE
     file_name: FileName = UNNAMED
+    doubts: tuple[str, ...] = ()
 
     @property
     def year(self) -> int:
         """The year of the record; 0 if it is unknown or there are several."""
         first, last = (day // 10_000 for day in self.days)
         return first if first == last else 0
+
+
+def causes_of_doubt(metadata: RecordMetadata) -> tuple[str, ...]:
+    """Add ``V``, unless the node has given all labels to a broken document. Every exclusion covers that one anyway."""
+    labels = {*metadata.sensitivities}
+    is_stated = VERY_RESTRICTED in labels and not labels.issuperset(security_labels(UNREADABLE))
+    return (*metadata.doubts, VERY_RESTRICTED) if is_stated else metadata.doubts
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,7 +179,7 @@ class _EncryptedContent(NamedTuple):
     file: BlobWriter
     commitment: bytes
     pointer: bytes
-    file_name: FileName
+    metadata: RecordMetadata
 
 
 class UploadService:
@@ -262,7 +273,7 @@ class UploadService:
                     await in_thread(note)
                 if remember:
                     await remember(record)
-            encrypted = _EncryptedContent(DataKey(key, blob, 0), file, sealer.commitment, pointer, metadata.file_name)
+            encrypted = _EncryptedContent(DataKey(key, blob, 0), file, sealer.commitment, pointer, metadata)
             store = partial(self._store, [registration], [encrypted], partial(keep, record))
             if gather and sealer.size_bytes <= JOINT_BYTES_MAX:
                 await gather()
@@ -407,7 +418,7 @@ class UploadService:
         sealer = BlobSealer(key)
         files.enter_context(file).write(sealer.update(content) + sealer.finish())
         pointer = self._pointer(metadata, blob, len(content), sealer.commitment)
-        return _EncryptedContent(DataKey(key, blob, 0), file, sealer.commitment, pointer, metadata.file_name)
+        return _EncryptedContent(DataKey(key, blob, 0), file, sealer.commitment, pointer, metadata)
 
     def _begin(self, metadata: RecordMetadata) -> tuple[bytes, BlobWriter]:
         self._data_keys.require_second_place()
@@ -516,7 +527,11 @@ class UploadService:
             with self._data_keys.store.transaction():
                 for record, part in zip(_records_of(registrations), parts, strict=True):
                     self._data_keys.keep(record, part.data_key)
-                    store_file_name(self._data_keys, record, part.data_key.key, part.file_name)
+                    store_file_name(self._data_keys, record, part.data_key.key, part.metadata.file_name)
+                    if causes := causes_of_doubt(part.metadata):
+                        DoubtStore(self._ledger.state, self._data_keys).add(
+                            part.metadata.patient, part.commitment, causes
+                        )
                     part.file.keep()
                 for registration in registrations:
                     self.registrations.store(registration)

@@ -6,6 +6,7 @@ The ledger has decided before, by what every member knows. The holder knows more
 * The patient's choices come before the hospital's holds. A hold is reported as a gap, and a gap must not reveal a
   record that she has excluded.
 * A converted fact passes the rules once for each of its originals. One release is enough.
+* What this member cannot judge is *in doubt*, and no other hospital's treatment reads it (docs/adr/0095).
 * Only two requests skip rules: a read for a legal claim, and a custodian that fetches its own record back.
 
 A read can also fail one of the ``PermitChecks``, which may have to wait: for a restore, a guardian's limits, third
@@ -80,6 +81,8 @@ class RecordReleasePolicy:
         protection: what opens it beside a consent: any ground (``open``), only an ``emergency``, or none (``closed``).
         related_charts: the same person's other charts, whose exclusions apply to this one.
         is_sensitive: it has a label that a private topic may mean. Only set if there are ``related_charts``.
+        is_in_doubt: she may have opted out, or it has the label ``V`` or a code that nobody has mapped.
+        is_scan: nobody has checked what it is about. Only set if she hides a topic from somebody.
         is_for_patient_only: she has erased something that it repeats, but a law retains it.
         through_originals: if it was converted from documents or messages, its facts as each of them widens them.
         is_text: it is a letter, a narrative or an excerpt that was converted from such an original.
@@ -98,6 +101,8 @@ class RecordReleasePolicy:
     protection: ProtectionPolicy = "open"
     related_charts: RelatedCharts = dataclasses.field(default_factory=RelatedCharts)
     is_sensitive: bool = False
+    is_in_doubt: bool = False
+    is_scan: bool = False
     is_for_patient_only: bool = False
     through_originals: tuple[RecordFacts, ...] = ()
     is_text: bool = False
@@ -251,10 +256,7 @@ def _awaits_a_hospital(policy: RecordReleasePolicy, request: ReleaseRequest) -> 
     is_waiting = bool(related.unanswered)
     if isinstance(request, ClinicalRead | ClinicalSearch):
         is_waiting = is_waiting or related.is_still_asking(request.state, request.member)
-        # A clinician breaks the glass in the own hospital's chart, and reads its matches by the treatment.
-        if is_waiting and any(
-            map(request.has_emergency_in, (policy.entry.patient, *related.linked, *related.possible))
-        ):
+        if is_waiting and _has_emergency(policy, request):
             return RELEASED
     return IN_DOUBT if is_waiting else RELEASED
 
@@ -297,6 +299,26 @@ def _message_for_another_hospital(policy: RecordReleasePolicy, request: ReleaseR
     return RELEASED
 
 
+def _in_doubt(policy: RecordReleasePolicy, request: ReleaseRequest) -> str:
+    """Other hospitals get a record in doubt only by her consent, or in an emergency."""
+    if not (policy.is_in_doubt or policy.is_scan) or not isinstance(request, ClinicalRead | ClinicalSearch):
+        return RELEASED
+    if are_same_member(request.member, policy.entry.custodian, request.state) or _has_emergency(policy, request):
+        return RELEASED
+    trusted = request.without_account(policy.frozen_account) if policy.frozen_account else request
+    if trusted.by_consent().is_permitted(policy.facts):
+        return RELEASED
+    if policy.is_in_doubt:
+        return IN_DOUBT
+    # A scan is in doubt only for a reader from whom she hides something that it could be about.
+    facts = policy.facts
+    about_anything = replace(
+        facts, marks=(HIDDEN_MARK,), categories=(*facts.categories, "genetics"), incidental=("genetics",)
+    )
+    supposed = dataclasses.replace(policy.as_sensitive(), facts=about_anything)
+    return IN_DOUBT if _first_refusal((_not_permitted, _excluded_in_another_chart), supposed, request) else RELEASED
+
+
 _RULES = (
     _erased,
     _converted_fact_as_copy,
@@ -305,6 +327,7 @@ _RULES = (
     _only_by_frozen_account,
     _closed_to_everybody,
     _message_for_another_hospital,
+    _in_doubt,
 )
 
 
@@ -331,6 +354,12 @@ def _most_open(codes: Sequence[str]) -> str:
 
 def _is_the_patient(request: ReleaseRequest) -> bool:
     return isinstance(request, PatientRead) and request.permit.requester == request.entry.patient
+
+
+def _has_emergency(policy: RecordReleasePolicy, request: ClinicalRead | ClinicalSearch) -> bool:
+    """A clinician breaks the glass in the own hospital's chart, and reads its matches by the treatment."""
+    related = policy.related_charts
+    return any(map(request.has_emergency_in, (policy.entry.patient, *related.linked, *related.possible)))
 
 
 def _after_opt_out(policy: RecordReleasePolicy, request: ReleaseRequest) -> ReleaseRequest:

@@ -33,11 +33,13 @@ from node.hospital.records.search.snapshot import NEWEST_HEIGHT, is_registered_a
 from node.hospital.records.store.chart_groups import GroupKey
 from node.hospital.records.store.derivation_rules import resolve_fact_statements
 from node.hospital.records.store.derivation_table import (
+    NO_SOURCES,
     ConversionRoleFlags,
     DerivationTable,
     SourceConversionState,
     is_excerpt_name,
     is_gap_notice_name,
+    is_stand_in_name,
     read_row_unless_damaged,
     resource_type_of_fact,
 )
@@ -145,11 +147,16 @@ class ConversionStatusReader:
         return kind in self._unconverted_types(row, (kind,))
 
     def is_needless_copy(self, record: bytes) -> bool:
-        """Tell whether a record is the redacted copy of an allergy that the reader gets whole."""
+        """Tell whether a record is the redacted copy or the stand-in of allergies that the reader gets whole."""
         if ConversionRoleFlags.DERIVED not in self._table.role_of(RECORDS.get(self._state, record)):
             return False
         allergy = read_row_unless_damaged(partial(self._table.allergy_behind, self._state), record)
-        return allergy is not None and not self._refusal(self._newest(allergy))
+        if allergy is not None:
+            return not self._refusal(self._newest(allergy))
+        name, originals, _ = read_row_unless_damaged(self._table.sources_of, record) or NO_SOURCES
+        find_quoted = partial(self._table.allergies_quoted_by, self._state, name)
+        allergies = read_row_unless_damaged(find_quoted, originals) if is_stand_in_name(name) else None
+        return allergies is not None and not any(self._refusal(self._newest(each)) for each in allergies)
 
     def _repeats_named_gap(self, record: bytes) -> bool:
         """Tell whether a record is only the notice of a gap, and the reader gets the original that has the facts."""

@@ -12,7 +12,7 @@ An *excerpt* is a derived record with a part of an original's text. A *gap* is c
 
 import logging
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from enum import IntFlag
 from functools import partial
@@ -23,7 +23,14 @@ import msgspec
 from caretrace.keys.encryption import Location, SealError
 from caretrace.protocol.declaring import StateReader
 from node.formats.analysis.identity_keys import DeduplicationKeys
-from node.formats.conversion.facts import DISPUTED, EXCERPT_PREFIX, GAP_NOTICE_PREFIX, LEDGER_REFUSAL, ConversionGap
+from node.formats.conversion.facts import (
+    DISPUTED,
+    EXCERPT_PREFIX,
+    GAP_NOTICE_PREFIX,
+    LEDGER_REFUSAL,
+    STAND_IN_PREFIX,
+    ConversionGap,
+)
 from node.formats.conversion.retractions import Retraction
 from node.hospital.records.store.derivation_rules import SourceFactStatement
 from node.hospital.records.store.identity_index import FACTS
@@ -153,6 +160,11 @@ def is_excerpt_name(name: str) -> bool:
     return name.partition("/")[2].startswith(EXCERPT_PREFIX)
 
 
+def is_stand_in_name(name: str) -> bool:
+    """Tell whether ``Type/id`` names the stand-in of allergies that the sender or a person has labelled."""
+    return name.startswith(f"AllergyIntolerance/{STAND_IN_PREFIX}")
+
+
 def is_gap_notice_name(name: str) -> bool:
     """Tell whether ``Type/id`` names an excerpt that has only the reasons of some gaps."""
     return name.startswith(f"DocumentReference/{GAP_NOTICE_PREFIX}")
@@ -238,6 +250,11 @@ class DerivationTable:
         first = load_versions(state, originals[0])[0]
         row = self.find_original(first)
         return first if row and row.is_fhir_allergy else None
+
+    def allergies_quoted_by(self, state: StateReader, name: str, originals: Iterable[bytes]) -> set[bytes]:
+        """Return the first versions of the derived allergies for which some originals state a stand-in."""
+        rows = filter(None, (self.find_original(load_versions(state, original)[0]) for original in originals))
+        return {row.records[fact] for row in rows for fact in row.quoted.get(name, ()) if fact in row.records}
 
     def name_of(self, version: bytes) -> str:
         """Return a derived version's ``Type/id``; empty for any other record."""

@@ -10,7 +10,6 @@ from node.formats import document_types
 from node.formats.conversion.originals import convert_cda_or_hl7v2
 from node.formats.conversion.settings import ConversionSettings
 from node.hospital.member import stored_records
-from node.hospital.records.corrections import stored_letters
 from node.ledger.contracts.record_state import load_versions
 from node.settings.config import EhrSettings
 from tests.support.clinical_files import hl7_message
@@ -80,8 +79,7 @@ async def test_a_stored_letter_is_closed_after_the_upgrade_without_a_command(tow
 
         with patch.object(stored_records, "RECORDS_AT_ONCE", 10):
             for _ in range(6):  # Each start goes on where the last one has stopped.
-                await stored_letters.StoredLetterLabeller(town.north.context, town.north.ingest_components).step()
-        await town.settle()
+                await town.start_upgraded()
 
         assert await readable_types(town, records) == READABLE
     named = [
@@ -95,8 +93,7 @@ async def test_the_new_label_of_a_stored_letter_hides_no_allergy_of_its_message(
         await town.ingest(letter("PC", 1) + b"AL1|1||^Heparin\r")
         assert len((await town.resources("DocumentReference", filters={"category": "clinical-note"}))[0]) == 1
 
-    await stored_letters.StoredLetterLabeller(town.north.context, town.north.ingest_components).step()
-    await town.settle()
+    await town.start_upgraded()
 
     letters, _ = await town.resources("DocumentReference", filters={"category": "clinical-note"})
     assert (await town.search("AllergyIntolerance"), letters) == (["Heparin"], [])

@@ -21,15 +21,6 @@ async def town(tmp_path):
         yield made
 
 
-async def start_upgraded(town):
-    """One start of the node, which checks one batch of records."""
-    north = town.north
-    await upgrade.ReconversionWorker(
-        north.context, north.ingest_components, north.conversions, north._may_add_to, north.registrar.read_has_objected
-    ).step()
-    await town.settle()
-
-
 async def test_an_upgrade_converts_what_its_rules_name_once_also_across_restarts(town):
     originals = [await town.ingest(hl7_message("ADT^A60", f"IAM|1|DA|^Drug {each}")) for each in "ABC"]
     seen = []
@@ -44,7 +35,7 @@ async def test_an_upgrade_converts_what_its_rules_name_once_also_across_restarts
         patch.object(town.north.conversions, "convert", wraps=town.north.conversions.convert) as convert,
     ):
         for _ in range(6):
-            await start_upgraded(town)
+            await town.start_upgraded()
 
     assert len(seen) == len({*seen}) == 6
     assert sorted(each.args[0] for each in convert.call_args_list if each.kwargs) == sorted(originals[:2])
@@ -75,7 +66,7 @@ async def test_dropped_text_comes_back_and_other_messages_are_left_alone(town):
     assert await town.search("AllergyIntolerance") == ["Latex & kiwi", CUT]
 
     with patch.object(town.north.conversions, "convert", wraps=town.north.conversions.convert) as convert:
-        await start_upgraded(town)
+        await town.start_upgraded()
 
     assert await town.search("AllergyIntolerance") == ["Latex & kiwi", WHOLE]
     assert sum(bool(each.kwargs) for each in convert.call_args_list) == 1
@@ -87,7 +78,7 @@ async def test_the_right_text_opens_no_restricted_fact(town, restriction, others
     original = await store_as_0_13_2(town, WHOLE, "Latex", *others)
     await restrict(town, restriction, CUT)
 
-    await start_upgraded(town)
+    await town.start_upgraded()
     await town.north.conversions.convert(original, again=True)
 
     assert await town.search("AllergyIntolerance") == ["Latex", *others]
@@ -98,7 +89,7 @@ async def test_if_it_is_not_clear_which_fact_is_the_restricted_one_the_old_recor
     town.exclude(records=(await town.record_of("AllergyIntolerance", CUT),))
 
     with patch.object(reread, "as_read_before", return_value=b"MSH"):
-        await start_upgraded(town)
+        await town.start_upgraded()
 
     assert await town.search("AllergyIntolerance") == ["NUTS\nEGG"]
 
@@ -107,7 +98,7 @@ async def test_a_chart_that_takes_no_records_keeps_its_fact_beside_a_gap(town):
     original = await store_as_0_13_2(town, WHOLE)
 
     with patch.object(town.north, "_may_add_to", return_value=False):
-        await start_upgraded(town)
+        await town.start_upgraded()
     assert await town.search("AllergyIntolerance") == [CUT, "gap"]
 
     await town.north.conversions.convert(original, again=True)
@@ -120,7 +111,7 @@ async def test_a_new_message_with_the_right_text_opens_no_restricted_fact(town, 
     await store_as_0_13_2(town, WHOLE)
     await restrict(town, restriction, CUT)
     if is_converted_again:
-        await start_upgraded(town)
+        await town.start_upgraded()
 
     await town.ingest(hl7_message("ADT^A60", f"IAM|1|DA|^{WHOLE}", "IAM|2|DA|^Latex"))
 

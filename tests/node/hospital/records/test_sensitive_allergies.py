@@ -14,6 +14,7 @@ from node.formats.conversion import cda, hl7_messages
 from node.formats.conversion.originals import assign_fact_ids, convert_cda_or_hl7v2
 from node.formats.conversion.sensitive_allergies import UNNAMED_SUBSTANCE
 from node.formats.fhir.elements import values_at
+from node.hospital.records.conversion import planner
 from node.hospital.records.conversion.converter import RecordConverter
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.executor import IngestExecutor
@@ -111,7 +112,7 @@ async def test_converting_again_keeps_a_label_that_a_person_has_given_the_allerg
 
     await convert_again(town, original)
 
-    assert await town.search(ALLERGY) == []
+    assert await town.search(ALLERGY) == [UNNAMED_SUBSTANCE]
 
 
 @pytest.mark.parametrize("how", ["erased", "hidden"])
@@ -217,8 +218,8 @@ def coded(name):
     [
         (IN_A_NOTE, fhir_allergy(id="second-allergy", criticality="high"), ["Penicillin"]),
         (IN_A_NOTE, allergy("Penicillin"), ["Penicillin"]),
-        (IN_A_NOTE | {"meta": HIV}, fhir_allergy(id="second-allergy", criticality="high"), []),
-        (IN_A_NOTE | {"meta": HIV}, allergy("Penicillin"), []),
+        (IN_A_NOTE | {"meta": HIV}, fhir_allergy(id="second-allergy", criticality="high"), [UNNAMED_SUBSTANCE]),
+        (IN_A_NOTE | {"meta": HIV}, allergy("Penicillin"), [UNNAMED_SUBSTANCE]),
         ({"code": coded("Abacavir")}, fhir_allergy(id="second-allergy", code=coded("Abamune")), [UNNAMED_SUBSTANCE]),
     ],
     ids=["FHIR", "converted", "stated, FHIR", "stated, converted", "a brand"],
@@ -227,14 +228,14 @@ async def test_only_a_stated_label_of_a_similar_record_closes_an_allergy(town, e
     first = await town.ingest(fhir_allergy(**earlier))
     await town.ingest(later)
     await exclude_hiv(town)
-    assert await town.search(ALLERGY) == expected * 2
+    assert {*await town.search(ALLERGY)} == {*expected}
 
     await town.erase(first)
 
-    assert await town.search(ALLERGY) in ([UNNAMED_SUBSTANCE], [UNNAMED_SUBSTANCE] * len(expected))
+    assert await town.search(ALLERGY) == [UNNAMED_SUBSTANCE]
 
 
-@pytest.mark.parametrize(("stated", "expected"), [((), ["Latex"]), (("HIV",), [])])
+@pytest.mark.parametrize(("stated", "expected"), [((), ["Latex"]), (("HIV",), [UNNAMED_SUBSTANCE])])
 async def test_only_a_stated_label_of_an_imported_letter_closes_its_replacements_allergy(town, stated, expected):
     plain = letter(b"She has an HIV infection", contentType="text/plain") | {"id": "first-letter"}
     replaces = [{"code": "replaces", "target": {"reference": "DocumentReference/first-letter"}}]
@@ -280,6 +281,45 @@ async def test_a_fhir_allergy_that_is_closed_by_more_than_a_guess_leaves_no_copy
         await close(town, "Penicillin", how)
     await exclude_hiv(town)
 
+    assert await town.search(ALLERGY) == [UNNAMED_SUBSTANCE] * how.startswith("labelled")
+
+
+LABELLED = {
+    "FHIR": lambda name: fhir_allergy(name, id=name.replace(" ", "-")),
+    "message": allergy,
+    "document": lambda name: ccd(("48765-2", cda_allergy(name)), own_id=name),
+}
+
+
+@pytest.mark.parametrize("kind", LABELLED)
+async def test_a_stated_label_leaves_a_stand_in_that_only_excluded_readers_get(town, kind):
+    await town.ingest(LABELLED[kind]("Co-trimoxazole"), "HIV")
+    assert await town.search(ALLERGY) == ["Co-trimoxazole"]
+
+    await exclude_hiv(town)
+
+    assert (await town.search(ALLERGY), await words_read(town, "trimoxazole", "HIV")) == ([UNNAMED_SUBSTANCE], [])
+
+
+@pytest.mark.parametrize("kind", ["FHIR", "message"])
+async def test_a_labelled_denial_of_allergies_leaves_no_stand_in(town, kind):
+    await exclude_hiv(town)
+
+    await town.ingest(LABELLED[kind]("No known allergies"), "HIV")
+
+    assert await town.search(ALLERGY) == []
+
+
+async def test_an_upgrade_adds_the_stand_in_of_a_labelled_message_which_ends_with_its_allergy(town):
+    await exclude_hiv(town)
+    with patch.object(planner, "with_stand_ins", lambda _, *named: named):
+        await town.ingest(allergy("Co-trimoxazole"), "HIV")
+    assert await town.search(ALLERGY) == []
+
+    await town.start_upgraded()
+    assert await town.search(ALLERGY) == [UNNAMED_SUBSTANCE]
+
+    await town.ingest(allergy("Co-trimoxazole", "D", day=2), "HIV")
     assert await town.search(ALLERGY) == []
 
 

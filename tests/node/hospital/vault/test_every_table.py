@@ -138,6 +138,7 @@ class FullHospital(Merger):
             "cutoff": (ANY_ID, {}),
             "deleted at the source: ": ("Observation/1", {}),
             "denied topics ": (self.record, {}),
+            "doubts about ": (RECORDS.get(self.chain.kept.state, self.record).commitment, {}),
             "export times of ": ("Patient/1", {}),
             "index": (PIA.key, {}),
             "login": (ANY_ID, {}),

@@ -1,0 +1,121 @@
+"""Stores why this member cannot tell whether a record may be shared. ``release_policy`` decides what follows.
+
+A *cause* is the label ``V``, a confidentiality code that nobody had mapped when the record came, or ``SCAN``. Like a
+label, it also counts for the record's other versions. Each chart has a row with all causes that it has ever had, so
+that a chart without any costs one read.
+"""
+
+from collections.abc import Collection, Iterable
+
+from caretrace.protocol.declaring import StateReader
+from node.hospital.member.unknown_codes import CODES_MAX
+from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.table_rules import (
+    BY_PATIENT,
+    NO_NAMES,
+    ONLY,
+    PART_OF_RECORD,
+    SINGLE,
+    Key,
+    Merge,
+    Merger,
+    Stage,
+)
+from node.hospital.vault.tables import StoredValues, Table, ValueFamily
+from node.ledger.contracts.entries import RECORDS, RecordEntry
+from node.ledger.contracts.record_state import load_versions
+
+VERY_RESTRICTED = "V"
+SCAN = "scan"
+"""The node cannot read all of the record, so it may be about any topic. Codes are in capitals, and never equal this."""
+
+
+class DoubtStore:
+    """The causes at one hospital. All methods block on the disk."""
+
+    def __init__(self, state: StateReader, data_keys: DataKeyStore) -> None:
+        self._state = state
+        self._of_versions = _OF_VERSIONS.open(data_keys)
+        self._of_charts = _OF_CHARTS.open(data_keys)
+        self._codes = _CODES.open(data_keys)
+
+    def add(self, patient: bytes, commitment: bytes, causes: Collection[str]) -> None:
+        """Store the causes of a version. Its commitment names it, because its id changes if it is registered again."""
+        if causes:
+            with self._of_charts.transaction():
+                _extend(self._of_versions, commitment, causes)
+                _extend(self._of_charts, patient, causes)
+                if len(self.codes()) < 20 * CODES_MAX:
+                    _extend(self._codes, ONLY, {*causes} - {SCAN, VERY_RESTRICTED})
+
+    def settle(self, record: bytes, causes: Collection[str]) -> None:
+        """End some causes, in all versions of a record."""
+        for entry in self._entries_of(record):
+            with self._of_versions.transaction():
+                if (stored := self._of_versions.get(entry.commitment)) and not stored.isdisjoint(causes):
+                    self._of_versions.put(entry.commitment, stored.difference(causes))
+
+    def of_record(self, record: bytes) -> set[str]:
+        """Return the causes of all versions of a record."""
+        return {cause for entry in self._entries_of(record) for cause in self._of_versions.get(entry.commitment) or ()}
+
+    def of_chart(self, patient: bytes) -> frozenset[str]:
+        """Return the causes that a chart's records may have."""
+        return self._of_charts.get(patient) or frozenset()
+
+    def charts_with_scans(self) -> list[bytes]:
+        """Return the charts that have had a record with the cause ``SCAN``."""
+        return [chart for chart, causes in self._of_charts.items() if SCAN in causes]
+
+    def codes(self) -> frozenset[str]:
+        """Return the codes that have been causes. A sender may invent any number of them, so the list has an end."""
+        return self._codes.get(ONLY) or frozenset()
+
+    def _entries_of(self, record: bytes) -> Iterable[RecordEntry]:
+        return filter(None, (RECORDS.get(self._state, each) for each in load_versions(self._state, record)))
+
+
+def _extend(rows: StoredValues[bytes, frozenset[str]], key: bytes, causes: Collection[str]) -> None:
+    stored = rows.get(key) or frozenset()
+    if not stored.issuperset(causes):
+        rows.put(key, stored.union(causes))
+
+
+def _adopted_commitments(merger: Merger) -> Iterable[tuple[bytes, bytes]]:
+    entries = (
+        RECORDS.get(merger.state, version) for each in merger.records for version in load_versions(merger.state, each)
+    )
+    return ((entry.commitment, entry.commitment) for entry in entries if entry)
+
+
+_UNION = Merge[frozenset[str]](frozenset.union, Stage.RESTRICTIONS)
+_OF_VERSIONS = ValueFamily(
+    "doubts about ",
+    Key[bytes]("record's commitment", adopted=_adopted_commitments),
+    frozenset[str],
+    content="why a record is [in doubt](records.md#in-doubt)",
+    on_damage="fail",
+    at_merger=_UNION,
+    at_forget=PART_OF_RECORD,
+    after_restore="backup",
+)
+_OF_CHARTS = Table(
+    "doubts",
+    BY_PATIENT,
+    frozenset[str],
+    content="why some records of a chart were in doubt",
+    on_damage="fail",
+    at_merger=_UNION,
+    at_forget=PART_OF_RECORD,
+    after_restore="backup",
+)
+_CODES = ValueFamily(
+    "local confidentiality codes",
+    SINGLE,
+    frozenset[str],
+    content="the confidentiality codes of stored records that no standard has",
+    on_damage="rebuild",
+    at_merger=_UNION,
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)

@@ -1,0 +1,280 @@
+"""North cannot tell whether it may share something of Ada's. South has admitted her, and reads by the treatment."""
+
+import pytest
+
+from caretrace.protocol.consent import Exclude
+from caretrace.protocol.emergency import OpenEmergency, SealedWords
+from caretrace.protocol.ids import IdKind
+from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
+from node.hospital.records.ingest.planner import IngestItem
+from node.hospital.records.ingest.request import IMPORT, IngestEntry, IngestOptions
+from node.hospital.records.ingest.service import IngestService
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.settings.config import EhrSettings
+from tests.support.hospitals import content_of
+from tests.support.provisions import provision
+from tests.support.two_ehrs import ALLERGY, DIAGNOSIS, ELI, in_region
+
+pytestmark = pytest.mark.slow
+
+GAP = "record.in_doubt"
+PICTURE = b"\x89PNG\r\n\x1a\n" + bytes(64)
+
+
+def start(north, **settings):
+    usual = {"fhir": north.ehr.base, "searches": (ALLERGY, DIAGNOSIS), "fresh_seconds": 3600}
+    north.start(source=EhrSettings(**usual | settings))
+
+
+async def convert_stored(north):
+    for worker in (north.node.conversions, north.node.reconversions, north.node.conversions):
+        await worker.step()
+
+
+async def admit(north, south, **settings):
+    """Ada has a key at north, and one allergy and one diagnosis there."""
+    start(north, **settings)
+    south.start(discovery_partners=("north",))
+    ada = await north.register_with_key("101", "Ada Berg", national="X123", allergy="Penicillin")
+    north.put_fact("101", "Asthma", DIAGNOSIS)
+    await north.report("A01", "101")
+    await south.admit("901", "Ada Berg", national="X123")
+    return ada
+
+
+def labelled(code, system="urn:north:codes"):
+    return {"meta": {"security": [{"system": system, "code": code}]}}
+
+
+async def add_gout(north, code, **system):
+    north.put_fact("101", "Gout", DIAGNOSIS, **labelled(code, **system))
+    north.put_fact("101", "Latex", **labelled(code, **system))
+    await north.report("A08", "101")
+    await north.region.settle()
+    await north.node.conversions.step()
+
+
+def conditions_of(site):
+    return [each.code for each in site.node.ehr.conditions()]
+
+
+# --- Confidentiality codes --------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("code", ["V", "sens"])
+@in_region
+async def test_a_code_withholds_all_but_allergies_from_other_hospitals_until_she_consents(north, south, code):
+    ada = await admit(north, south)
+    await add_gout(north, code)
+    assert (await south.see("901", DIAGNOSIS), await south.see("901")) == (["Asthma", GAP], ["Latex", "Penicillin"])
+    assert await north.see("101", DIAGNOSIS) == ["Asthma", "Gout"]
+    assert "in_doubt" in [each["cause"] for each in (await south.list_records(ada.key))["incomplete"]]
+
+    north.region.chain.grant(ada, provision(members=("south",), purposes=("TREAT",)))
+
+    assert await south.see("901", DIAGNOSIS) == ["Asthma", "Gout"]
+
+
+@in_region
+async def test_standard_codes_withhold_nothing(north, south):
+    await admit(north, south)
+    for code in ("R", "N", "PSY", "VIP", "HTEST"):
+        north.put_fact("101", code, DIAGNOSIS, **labelled(code))
+    await add_gout(north, "PATRPT", system="http://terminology.hl7.org/CodeSystem/v3-ObservationValue")
+
+    assert await south.see("901", DIAGNOSIS) == ["Asthma", "Gout", "HTEST", "N", "PSY", "R", "VIP"]
+    assert "confidentiality_codes_unknown" not in conditions_of(north)
+
+
+@in_region
+async def test_the_operators_task_outlasts_a_start_and_a_harmless_code_opens_its_records_at_once(north, south):
+    await admit(north, south)
+    await add_gout(north, "SENS")
+    await north.region.settle()
+    start(north)
+    assert "confidentiality_codes_unknown" in conditions_of(north)
+
+    start(north, confidentiality_codes={"sens": "N"})
+
+    assert await south.see("901", DIAGNOSIS) == ["Asthma", "Gout"]
+    assert "confidentiality_codes_unknown" not in conditions_of(north)
+
+
+@pytest.mark.parametrize(("hides_it", "found"), [(True, ["Asthma"]), (False, ["Asthma", "Gout", "Psoriasis"])])
+@in_region
+async def test_a_code_that_is_mapped_to_a_topic_labels_stored_and_new_records(north, south, hides_it, found):
+    ada = await admit(north, south)
+    if hides_it:
+        await north.keep_private(ada)
+    await add_gout(north, "SENS")
+    await north.region.settle()
+    start(north, confidentiality_codes={"SENS": "HIV"})
+    assert "Gout" not in await south.see("901", DIAGNOSIS)
+
+    await convert_stored(north)
+    north.put_fact("101", "Psoriasis", DIAGNOSIS, **labelled("SENS"))
+    await north.report("A08", "101")
+
+    assert await south.see("901", DIAGNOSIS) == found
+
+
+async def send_result(north, confidentiality="", code="LAB473"):
+    header = "MSH|^~\\&|LIS|north|CT|north|20261201120000||ORU^R01|1|P|2.5"
+    order = f"ORC|RE{'|' * 27}{confidentiality}\rOBR|1||7|{code}^Screen|||20261201080000"
+    message = f"{header}\r{north.pid('101')}\r{order}\rOBX|1|ST|{code}^Screen||Reactive||||||F"
+    assert b"MSA|AA" in await north.node.ehr.admissions.handle_message(message.encode())
+    await north.region.settle()
+    await north.node.conversions.step()
+
+
+async def results(site, mrn):
+    """Neither hospital searches its EHR for results, which is a gap of its own."""
+    return [each for each in await site.see(mrn, "Observation") if each != "source.not_copied"]
+
+
+@pytest.mark.parametrize("code", ["V", "SENS"])
+@in_region
+async def test_the_code_of_a_message_covers_its_results(north, south, code):
+    await admit(north, south, mllp_store=("ORU",), mllp="127.0.0.1:1")
+
+    await send_result(north, code)
+
+    assert await results(south, "901") == [GAP]
+    assert await results(north, "101") == ["Screen"]
+
+
+@in_region
+async def test_naming_a_sensitive_test_labels_its_stored_results(north, south):
+    feed = {"mllp_store": ("ORU",), "mllp": "127.0.0.1:1"}
+    await north.keep_private(await admit(north, south, **feed))
+    await convert_stored(north)
+    await send_result(north)
+    assert await results(south, "901") == ["Screen"]
+
+    start(north, sensitive_tests={"LAB473": "HIV"}, **feed)
+    await convert_stored(north)
+
+    assert await results(south, "901") == []
+
+
+@pytest.mark.parametrize("code", ["V", "SENS"])
+@in_region
+async def test_an_upgrade_finds_the_codes_of_stored_records(north, south, code, monkeypatch):
+    await admit(north, south)
+    with monkeypatch.context() as earlier:
+        earlier.setattr("node.hospital.records.ingest.uploads.causes_of_doubt", lambda _: ())
+        await add_gout(north, code)
+        assert await south.see("901", DIAGNOSIS) == ["Asthma", "Gout"]
+
+    await convert_stored(north)
+
+    assert await south.see("901", DIAGNOSIS) == ["Asthma", GAP]
+
+
+# --- Scans ------------------------------------------------------------------------------------------------------------
+
+
+async def add_file(north, ada, content=PICTURE):
+    about = RecordMetadata(patient=ada.key, categories=("document",))
+    entry = IngestEntry(IngestItem(content=content, resource=None, facts=NO_IDENTITY_KEYS, about=about), IMPORT)
+    ingest = IngestService(north.node.ingest_components)
+    made = await ingest.ingest_stream(content_of(content), entry, IngestOptions(), once=False)
+    return made.deposited.record
+
+
+async def readable(site, *records):
+    await site.region.settle()
+    gateway = await site.gateway()
+    return [(await gateway.send("ito", "GET", f"/Binary/{IdKind.RECORD.id(each)}")).is_success for each in records]
+
+
+@in_region
+async def test_a_scan_is_withheld_while_she_hides_a_topic_until_somebody_has_checked_it(north, south):
+    ada = await admit(north, south)
+    scan, letter = await add_file(north, ada), await add_file(north, ada, b"The wound has healed.")
+    assert (await readable(south, scan, letter), await north.tasks()) == ([True, True], [])
+
+    await north.keep_private(ada)
+
+    assert (await readable(south, scan, letter), await readable(north, scan)) == ([False, True], [True])
+    assert GAP in await south.see("901", "DocumentReference")
+    assert [(each["kind"], each["records"]) for each in await north.tasks()] == [("scan", [IdKind.RECORD.id(scan)])]
+
+    await IngestService(north.node.ingest_components).reclassify(scan, (), ("HIV",), "Ruth Meier")
+    await convert_stored(north)
+
+    assert (await readable(south, scan), await north.tasks()) == ([True], [])
+
+
+@pytest.mark.parametrize(("reader", "is_readable"), [("south", False), ("east", True)])
+@in_region
+async def test_a_scan_is_withheld_only_from_those_from_whom_she_hides_something(north, south, reader, is_readable):
+    ada = await admit(north, south)
+    scan = await add_file(north, ada)
+
+    rule = provision("deny", members=(reader,), categories=("genetics",))
+    assert north.region.chain.do("consent.exclude", Exclude(rule, False), [ada], "north").code == "ok"
+
+    assert await readable(south, scan) == [is_readable]
+
+
+# --- Consent forms ----------------------------------------------------------------------------------------------------
+
+
+async def sign(north, name, status):
+    assert await north.send("A31", north.pid("101"), f"CON|1|F7^{name}^99LOC{'|' * 9}{status}") == "AA"
+
+
+@pytest.mark.parametrize(
+    ("name", "status", "task", "decision"),
+    [("HIE OPT OUT", "A", "unknown_choice", "end"), ("Health information exchange", "R", "refusal", "done")],
+)
+@in_region
+async def test_a_form_that_may_be_an_opt_out_pauses_sharing_until_the_desk_decides(
+    north, south, name, status, task, decision
+):
+    await admit(north, south)
+    await sign(north, name, status)
+    assert (await south.see("901"), await north.see("101")) == ([GAP], ["Penicillin"])
+
+    await north.decide(task, decision)
+
+    await sign(north, name, status)
+    assert await south.see("901") == ["Penicillin"]
+
+
+@in_region
+async def test_naming_a_form_ends_the_pause_for_all_who_have_signed_it(north, south):
+    await admit(north, south)
+    await sign(north, "Text messages", "R")
+    await sign(north, "Newsletter opt-out", "A")
+    assert await south.see("901") == [GAP]
+
+    start(north, consent_forms={"F7": "unrelated"})
+
+    assert (await south.see("901"), await north.tasks()) == (["Penicillin"], [])
+
+
+@in_region
+async def test_ordinary_papers_pause_nothing(north, south):
+    await admit(north, south)
+
+    for name in ("Consent to surgery", "Refusal of blood transfusion", "HIE consent", "Notice of privacy practices"):
+        await sign(north, name, "A")
+        assert (await south.see("901"), await north.tasks()) == (["Penicillin"], [])
+
+
+@in_region
+async def test_an_emergency_reads_all_that_is_in_doubt(north, south):
+    ada = await admit(north, south)
+    await north.keep_private(ada)
+    await add_gout(north, "V")
+    await add_file(north, ada)
+    await sign(north, "HIE OPT OUT", "A")
+    await north.region.settle()
+    assert (await south.list_records(ada.key))["records"] == []
+
+    emergency = OpenEmergency(ada.key, "OVRER", (), (SealedWords(bytes(32), bytes(560)),))
+    assert north.region.chain.do("access.emergency", emergency, [ELI], "south").code == "ok"
+
+    assert len((await south.list_records(ada.key))["records"]) >= 5
