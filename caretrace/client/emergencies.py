@@ -82,7 +82,7 @@ def _fetch_open_emergency(
     wanted = set(categories or EMERGENCY_CATEGORIES)
     now = rfc3339_from_ms(int(time.time() * 1000))
     for emergency in session.node.get(EMERGENCIES.path(), EmergencyPage, **query).cases:
-        is_live = now < min(emergency.until, emergency.review_by)
+        is_live = emergency.permits and now < min(emergency.until, emergency.review_by)
         if is_live and emergency.patient == encode_did(patient) and wanted <= set(emergency.categories):
             return emergency
     return None

@@ -18,8 +18,8 @@ from typing import Any
 
 from testnet.cluster import interrupting_on_termination
 from tests.support.fault_injection import Ordeal, planned
-from tests.support.running_network import running_network
-from tests.support.workload import Workload
+from tests.support.jumping_clock import clocked_network
+from tests.support.workload import PASSING, WRONG_CLOCK, Workload
 
 LOG_SHOWN_CHARS = 20_000
 
@@ -28,14 +28,14 @@ LOG_SHOWN_CHARS = 20_000
 def main(arguments: list[str]) -> int:
     """Live through the faults that are asked for; returns the exit code."""
     wanted = _parsed(arguments)
-    plan = planned(wanted.seed, wanted.kills, wanted.partitions, wanted.corruptions, wanted.pauses)
+    plan = planned(wanted.seed, wanted.kills, wanted.partitions, wanted.corruptions, wanted.pauses, wanted.jumps)
     started_s = time.monotonic()
     summary: dict[str, Any] = {"seed": wanted.seed, "begin": wanted.begin, "planned": len(plan), "found": []}
     with (
         tempfile.TemporaryDirectory(prefix="ct-") as folder,
-        running_network(Path(folder) / "net", "--relay") as network,
+        clocked_network(Path(folder), "--relay", enrols=False) as network,
     ):
-        work = Workload(network, wanted.seed, clients=wanted.clients)
+        work = Workload(network, wanted.seed, clients=wanted.clients, passing=PASSING | WRONG_CLOCK)
         ordeal = Ordeal(network, work, wanted.seed)
         number = wanted.begin
         try:
@@ -69,6 +69,7 @@ def _parsed(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument("--partitions", type=int, default=5, help="cables cut or slowed")
     parser.add_argument("--corruptions", type=int, default=3, help="nodes started on ruined, lost or old data")
     parser.add_argument("--pauses", type=int, default=2, help="processes frozen for 5 to 30 seconds")
+    parser.add_argument("--jumps", type=int, default=2, help="clocks that jump and return: one, or all")
     parser.add_argument("--clients", type=int, default=4, help="clients at work meanwhile")
     parser.add_argument("--seed", type=int, default=1, help="of the list of faults")
     parser.add_argument("--begin", type=int, default=0, metavar="NUMBER", help="take the list up there")

@@ -15,6 +15,7 @@ from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json
 from testnet.cluster import start_node
 from tests.support.disk_damage import DAMAGES, copy_of, kept_aside, started, why_it_does_not_vote
+from tests.support.jumping_clock import set_all_clocks, set_clock
 from tests.support.raw_transactions import counted
 from tests.support.running_network import RunningNetwork, until
 from tests.support.workload import Workload
@@ -27,9 +28,10 @@ KILLS = {"kill one": 1, "kill the primary": 1, "kill one twice": 2, "kill all": 
 CUTS = ("cut one off", "cut in halves", "mute one", "deafen one", "mute the primary", "slow one", "slow all")
 CORRUPTIONS = (*(damage.__name__.replace("_", " ") for damage in DAMAGES), "an old data folder", "a second machine")
 PAUSE = "freeze one"
+JUMPS = ("one clock jumps and returns", "all clocks jump and return")
 
 
-def planned(seed: int, kills: int, partitions: int, corruptions: int, pauses: int) -> list[str]:
+def planned(seed: int, kills: int, partitions: int, corruptions: int, pauses: int, jumps: int = 0) -> list[str]:
     """The faults of a seed, in their order."""
     draw = random.Random(seed)
     plan = []
@@ -41,6 +43,7 @@ def planned(seed: int, kills: int, partitions: int, corruptions: int, pauses: in
     plan += [CUTS[number % len(CUTS)] for number in range(partitions)]
     plan += [CORRUPTIONS[number % len(CORRUPTIONS)] for number in range(corruptions)]
     plan += [PAUSE] * pauses
+    plan += [JUMPS[number % len(JUMPS)] for number in range(jumps)]
     draw.shuffle(plan)
     return plan
 
@@ -63,6 +66,8 @@ class Ordeal:
             "kill one twice": self._kill_twice,
             "kill all": self._kill_all,
             PAUSE: self._freeze,
+            JUMPS[0]: self._jump_one,
+            JUMPS[1]: self._jump_all,
             "cut in halves": self._cut_in_halves,
             "cut one off": lambda: self._cut(self._one()),
             "mute one": lambda: self._cut(self._one(), "--one-way"),
@@ -100,6 +105,7 @@ class Ordeal:
             "partitions": sum(self._suffered[fault] for fault in CUTS),
             "corruptions": sum(self._suffered[fault] for fault in CORRUPTIONS),
             "pauses": self._suffered[PAUSE],
+            "jumps": sum(self._suffered[fault] for fault in JUMPS),
             "acknowledged": len(self._work.acknowledged),
             "refused_before_admission": sum(len(client.refused) for client in clients),
             "read_back": sum(client.reads for client in clients),
@@ -178,6 +184,19 @@ class Ordeal:
             until(lambda: time.monotonic() > thaw_s)
         finally:
             self._network.signal(name, signal.SIGCONT)
+
+    def _jump_one(self) -> None:
+        name = self._one()
+        set_clock(self._network, name, self._draw.choice((-1, 1)) * self._draw.choice((900, 2 * 86_400)))
+        self._for_a_while()
+        self._work.goes_on(within_s=HEAL_WITHIN_S)
+        set_clock(self._network, name, 0)
+
+    def _jump_all(self) -> None:
+        """The clients sign by their own clocks, so the jump is shorter than their calls last."""
+        set_all_clocks(self._network, self._draw.randint(30, 240))
+        self._work.goes_on(within_s=HEAL_WITHIN_S)
+        set_all_clocks(self._network, 0)
 
     def _cut(self, name: str, *more: str) -> None:
         self._network.ask("testnet", "partition", name, *more)

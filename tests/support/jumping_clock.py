@@ -21,14 +21,15 @@ needs_compiler = pytest.mark.skipif(not COMPILER, reason=NO_COMPILER)
 
 
 @contextmanager
-def clocked_network(folder: Path, *options: str, **environment: str) -> Iterator[RunningNetwork]:
+def clocked_network(folder: Path, *options: str, enrols: bool = True, **environment: str) -> Iterator[RunningNetwork]:
     """Run four hospitals with their people, whose clocks can be set, and show the right time."""
     with running_network(folder / "net", *options, environment=build_clock(folder) | environment) as network:
         network.ask("testnet", "down")
         for name in network.names:
             give_clock(network, name)
         network.ask("testnet", "up")
-        network.enrol()
+        if enrols:
+            network.enrol()
         yield network
 
 

@@ -83,7 +83,7 @@ class NodeAuthenticator(Authenticator):
             query=request.query_params,
             body=scope["body"],
             ledger=services.ledger,
-            time_ms=services.wall_ms(),
+            time_ms=services.context.now_ms(),
             member=services.custodian.member,
         )
         if route.people is None or not route.people(context):

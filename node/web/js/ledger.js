@@ -5,7 +5,7 @@ import { Trouble } from './errors.js';
 import { updatePerson } from './keyring.js';
 import { sign } from './keys.js';
 import { pack, unpack } from './msgpack.js';
-import { ask, get, getOpen, HISTORY_MISSING, isPassing, nowS, pause } from './node.js';
+import { ask, endOnLedger, get, getOpen, HISTORY_MISSING, isPassing, ledgerNowS, nowS, pause } from './node.js';
 import { change, forget, isLasting, keep, LASTING_S, left, LIFETIME_S, underWay } from './outbox.js';
 import { followEpochs, verifyReceipt } from './receipt.js';
 
@@ -31,7 +31,7 @@ export const bodyOf = (network, { nonce, untilS, payer, signers, method, args })
 
 /** A signed call: its envelope, the id by which the ledger knows it, and when it expires. For staff, their node signs. */
 export function signedCall(me, network, method, args, lifetimeS = isLasting(method, args) ? LASTING_S : LIFETIME_S) {
-  return signedWith(me, network, method, args, random(16), nowS() + lifetimeS);
+  return signedWith(me, network, method, args, random(16), ledgerNowS() + lifetimeS);
 }
 
 async function signedWith(me, network, method, args, nonce, untilS) {
@@ -48,7 +48,7 @@ async function signedWith(me, network, method, args, nonce, untilS) {
 async function signedAgain(me, network, { id }, method, args) {
   await findMember(me);
   const lifetimeS = isLasting(method, args) ? LASTING_S : LIFETIME_S;
-  const untilS = Math.floor((nowS() + lifetimeS) / ROUNDED_S) * ROUNDED_S;
+  const untilS = Math.floor((ledgerNowS() + lifetimeS) / ROUNDED_S) * ROUNDED_S;
   return signedWith(me, network, method, args, (await sha256(unhex(id))).slice(0, 16), untilS);
 }
 
@@ -264,7 +264,7 @@ async function step(me, network, entry, isWanted) {
     });
   }
   // A restriction also outlasts a clock that was wrong.
-  const isOutdated = hasOldKey || (isLasting(method, args) && entry.untilS > nowS() + DAY_S);
+  const isOutdated = hasOldKey || (isLasting(method, args) && entry.untilS > ledgerNowS() + DAY_S);
   if (problem.code !== EXPIRED && !isOutdated) throw failed(problem);
   // Only a later block proves that an expired call will never land. It matters where the second would count too.
   const letter = MAKES[method];
@@ -336,7 +336,7 @@ export const argumentsOf = (done) => byName(done.method, done.arguments);
 /** A provision with what is named, and nothing else limited. A grant leaves out the practitioners in `without`. */
 export function provision({ until = null, careTeams = [], without = [], ...named }) {
   return {
-    effect: 'permit', period: { start: null, end: until }, practitioners: [], members: [], roles: [], care_teams: careTeams,
+    effect: 'permit', period: { start: null, end: until && endOnLedger(until) }, practitioners: [], members: [], roles: [], care_teams: careTeams,
     studies: [], actions: ['read'], purposes: [], categories: [], tags: [], records: [], days: { start: null, end: null },
     provisions: without.length ? [provision({ effect: 'deny', practitioners: without, actions: [] })] : [],
     ...named,

@@ -5,7 +5,7 @@
 import { digitsOf, encodeDid, fromDigits, join, parseDid, random, same } from './bytes.js';
 import { Trouble } from './errors.js';
 import { bodyOf, signedBody, toSign } from './ledger.js';
-import { nowS } from './node.js';
+import { ledgerNowS, nowS } from './node.js';
 import { isSigned } from './receipt.js';
 
 const LIFETIME_S = 20 * 3600; // The ledger takes calls up to a day ahead.
@@ -43,7 +43,7 @@ export const codeForMove = (me, network, hospital, patient) =>
   signedCode(me, network, hospital, same(patient, me.inception) ? MOVE : MOVE_BY_DELEGATE, patient, null);
 
 async function signedCode(me, network, hospital, kind, second, lost) {
-  const said = { kind, nonce: random(16), untilS: nowS() + LIFETIME_S, signing: me.signingPublic, second, lost };
+  const said = { kind, nonce: random(16), untilS: ledgerNowS() + LIFETIME_S, signing: me.signingPublic, second, lost };
   const signature = await signedBody(me, bodyOfCode(network, hospital, said));
   const first = new DataView(new ArrayBuffer(5));
   first.setUint8(0, kind);

@@ -10,6 +10,7 @@ const CLOCK_TRIES_MAX = 3;
 export const HISTORY_MISSING = 'history.incomplete';
 
 let aheadS = 0;
+let ledgerS = 0; // The newest block's time, while that is ahead.
 
 let tellCutOff = () => {};
 let isCutOff = false;
@@ -29,15 +30,24 @@ async function reachOpen(path) {
   const before = Date.now();
   const answer = await reach(path, { cache: 'no-store' });
   const date = Date.parse(answer.headers.get('date') ?? '');
-  if (date) aheadS = Math.round((date + 500 - (before + Date.now()) / 2) / 1000);
+  if (date && !answer.headers.has('caretrace-time')) aheadS = Math.round((date + 500 - (before + Date.now()) / 2) / 1000);
   return answer;
 }
 export const nowS = () => Math.floor(Date.now() / 1000) + aheadS;
+/** The time by which the ledger judges a call (`node/ledger/clock.py`). */
+export const ledgerNowS = () => Math.max(ledgerS, nowS());
+/** The end that a rule needs on the ledger to last until a real time, as in `caretrace/client/ledger_time.py`. */
+export function endOnLedger(endS) {
+  const [leftS, leadS] = [endS - nowS(), ledgerNowS() - nowS()];
+  return leftS > 0 ? Math.max(endS, ledgerNowS() + Math.min(leftS, Math.floor(leadS * 0.9))) : endS;
+}
 
 async function reach(path, options) {
   const answer = await fetch(path, { credentials: 'same-origin', redirect: 'error', ...options }).catch(() => null);
   if (!answer) throw new Trouble('node.unreachable', `no answer to ${path.split('?')[0]}`);
   setCutOff(false);
+  const times = answer.headers.get('caretrace-time')?.split(' ').map(Number);
+  if (times) [aheadS, ledgerS] = [times[0] - Math.floor(Date.now() / 1000), times[1]];
   const knownUntil = answer.headers.get('caretrace-known-until');
   if (knownUntil) tellBehind(knownUntil);
   return answer;

@@ -1,7 +1,7 @@
 // Replaces a person's key by a new one, which locks out every device that has the old one.
 import { random } from './bytes.js';
 import { bodyOf, findMember, handIn, proven, required, sealed, signedBody } from './ledger.js';
-import { get, nowS } from './node.js';
+import { get, ledgerNowS } from './node.js';
 import { LIFETIME_S } from './outbox.js';
 
 const UNKNOWN = 'signature.unknown_key';
@@ -17,7 +17,7 @@ export async function rotate(me, network, next) {
   try {
     await findMember(me);
     const body = bodyOf(network, {
-      nonce: random(16), untilS: nowS() + LIFETIME_S, payer: me.member, signers: [me.signingPublic, next.signingPublic],
+      nonce: random(16), untilS: ledgerNowS() + LIFETIME_S, payer: me.member, signers: [me.signingPublic, next.signingPublic],
       method: 'identity.rotate_key', args: { sealing_key: next.sealingPublic },
     });
     const [{ id, problem }] = await handIn(me, [await sealed(body, [await signedBody(me, body), await signedBody(next, body)])]);

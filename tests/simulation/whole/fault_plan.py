@@ -14,6 +14,7 @@ FAULTY_S = 6.0
 
 KINDS = ("power", "kill", "partition", "one way", "reconnect", "disk", "clock", "ruin", "liar")
 TRUSTED_CALLS = 4
+WRONG_MS = 2 * 86_400_000
 
 
 @dataclass(frozen=True)
@@ -102,6 +103,17 @@ def draw_plan(chance: random.Random) -> Plan:
         trusted=tuple(trusted),
         epochs=epochs,
     )
+
+
+def draw_wrong_time_server(chance: random.Random, names: tuple[str, ...]) -> list[Fault]:
+    """All clocks begin ``WRONG_MS`` ahead, jump further, and return, each at its own moment.
+
+    The calls are signed for the time at which the clocks begin, as a client signs them that knows the newest block.
+    """
+    jumps_s, returns_s = sorted(chance.uniform(0.5, FAULTY_S - 1.0) for _ in range(2))
+    further_ms = WRONG_MS + chance.choice((0, 30_000, 1_800_000))
+    steps = ((jumps_s, further_ms), (returns_s + 0.5, 0))
+    return [Fault(at_s + chance.uniform(0, 0.5), "clock", name, 0.0, number=ms) for at_s, ms in steps for name in names]
 
 
 def cut_off(at_s: float, name: str, for_s: float, names: tuple[str, ...]) -> Fault:
