@@ -23,7 +23,8 @@ import msgspec
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.locator import pid_holding_lock
 from caretrace.hosts import is_loopback
-from caretrace.keys.keyfile import KeyFile, create_key_file, load_key_file, new_secrets
+from caretrace.keys.hardware_token import TokenError, TokenUri, is_token_uri
+from caretrace.keys.keyfile import KeyFile, create_key_file, ensure_organisation_key, load_key_file, new_node_keys
 from caretrace.keys.private_file import sync_folder, user_name_of_uid, write_private
 from caretrace.protocol.codec import MemberName
 from cli.settings_file import with_settings
@@ -40,6 +41,22 @@ ABOUT_RETENTION = (
 
 if TYPE_CHECKING:
     import subprocess
+
+
+def parse_node_token(text: str) -> TokenUri:
+    """Read the URI of the token for a node's keys."""
+    try:
+        uri = TokenUri.parse(text)
+    except TokenError as error:
+        raise click.BadParameter(str(error)) from None
+    if uri.pin_file is None:
+        raise click.BadParameter("a node cannot ask for the PIN: add pin-source=FILE after the ?")
+    return uri
+
+
+token_option = click.option(
+    "--token", metavar="URI", type=parse_node_token, help="The pkcs11: URI of a token for the node's signing keys."
+)
 
 # --- The running node -------------------------------------------------------------------------------------------------
 # A process is known by the lock on its pid file.
@@ -197,7 +214,7 @@ class NewHomeSettings:
     A passphrase of None makes test keys. ``organisation_key`` is a file outside the home, which a node never reads. It
     is created, unless ``rejoins`` is set: then it is the member's existing key, and only the home is new. ``reach`` has
     the addresses of members that are not at the address on the ledger. ``retain_years`` is None if nobody has
-    decided it.
+    decided it. ``token`` generates the node's signing keys. An organisation key in a token may exist already.
     """
 
     home: Home
@@ -213,6 +230,7 @@ class NewHomeSettings:
     rejoins: bool = False
     draft_protocol: bool = False
     retain_years: int | None = None
+    token: TokenUri | None = None
 
 
 def create_home(settings: NewHomeSettings) -> MemberCard:
@@ -225,19 +243,27 @@ def create_home(settings: NewHomeSettings) -> MemberCard:
     home = settings.home
     config = _config_text(settings)
     parse_config(config.encode(), {})
-    _check_places(home.path, settings.organisation_key, is_kept=settings.rejoins)
-    kept = load_key_file(settings.organisation_key).public if settings.rejoins else None
-    settings.organisation_key.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    place = settings.organisation_key
+    _check_places(home.path, place, is_kept=settings.rejoins)
+    is_new_file = not (settings.rejoins or is_token_uri(place))
+    if is_new_file:
+        place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with ExitStack() as undo:
-        organisation = kept or _make_organisation_key(settings).public
-        if kept is None:
-            undo.callback(settings.organisation_key.unlink)
+        if not settings.rejoins:
+            ensure_organisation_key(place, lambda: settings.organisation_passphrase)
+        if is_new_file:
+            undo.callback(place.unlink)
         undo.callback(_remove_home, home, keep_folder=home.path.exists())
-        card = _fill_home(settings, config, organisation["organisation"])
-        if kept is None:
-            write_private(card_path_beside_key(settings.organisation_key), _card_text(card), replace=True)
+        card = _fill_home(settings, config, load_key_file(place).public["organisation"])
+        if is_new_file:
+            write_private(card_path_beside_key(place), _card_text(card), replace=True)
         undo.pop_all()
     return card
+
+
+def is_key_at_hand(organisation_key: Path) -> bool:
+    """Tell whether an organisation key's file exists, or a token is named for it."""
+    return is_token_uri(organisation_key) or organisation_key.exists()
 
 
 def card_path_beside_key(organisation_key: Path) -> Path:
@@ -313,16 +339,11 @@ def update_card_addresses(home: Home, addresses: tuple[str, ...]) -> None:
             write_private(path, _card_text(card), replace=True)
 
 
-def _make_organisation_key(wanted: NewHomeSettings) -> KeyFile:
-    secrets = new_secrets("organisation")
-    return create_key_file(wanted.organisation_key, "organisation", secrets, wanted.organisation_passphrase)
-
-
 def _fill_home(wanted: NewHomeSettings, config: str, organisation: bytes) -> MemberCard:
     home = wanted.home
     home.path.mkdir(mode=0o700, parents=True, exist_ok=True)
     home.key_file.parent.mkdir(mode=0o700)
-    node_keys = create_key_file(home.key_file, "node", new_secrets("node"), wanted.passphrase).public
+    node_keys = create_key_file(home.key_file, "node", new_node_keys(wanted.token), wanted.passphrase).public
     card = MemberCard(
         schema="caretrace.card/1",
         name=wanted.name,
@@ -357,6 +378,8 @@ def _remove_home(home: Home, *, keep_folder: bool) -> None:
 def _check_places(home: Path, organisation_key: Path, *, is_kept: bool) -> None:
     if home.exists() and (not home.is_dir() or any(home.iterdir())):
         raise CareTraceError("home.exists", f"{home} exists and is not empty", hint="another folder: --home DIR")
+    if is_token_uri(organisation_key):
+        return
     if organisation_key.absolute().is_relative_to(home.absolute()):
         raise CareTraceError(
             "organisation_key.in_home",

@@ -3,6 +3,7 @@
 import codecs
 import os
 import sys
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -11,6 +12,7 @@ from typing_extensions import override
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.wallet import PassphraseSource
+from caretrace.keys.keyfile import KeyFile, WrongPassphraseError
 
 _PASSPHRASE_BYTES_MAX = 4096
 _BYTE_ORDER_MARKS = codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE
@@ -39,6 +41,15 @@ class CliPassphraseSource(PassphraseSource):
             CareTraceError: there is no way to ask for it.
         """
         return self._given() or _ask_passphrase(f"Passphrase of {name}", self.option)
+
+    @override
+    def open_together(self, files: Sequence[KeyFile], name: str) -> tuple[list[dict[str, bytes]], bytes | None]:
+        """Open files as the base class does. The error for a wrong passphrase says where it came from."""
+        try:
+            return super().open_together(files, name)
+        except WrongPassphraseError as error:
+            source = self.file or ("CARETRACE_PASSPHRASE" if self.is_given and not self.known else "the terminal")
+            raise WrongPassphraseError(f"{error}; it came from {source}") from None
 
     def choose(self, name: str, *, unprotected: bool = False) -> bytes | None:
         """Return the passphrase for a new key; None for a test key.

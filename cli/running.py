@@ -18,6 +18,7 @@ from cli.command import CommandResult
 from cli.environment import warn_of_unknown_variables
 from cli.home import refuse_root_in_others_home, start_with_pid_file
 from cli.passphrases import CliPassphraseSource
+from cli.service import SystemdService, node_passphrases, stored_passphrase_files
 from node.settings.home import Home, load_config, load_http_certificate
 from node.settings.membership import (
     check_membership,
@@ -25,8 +26,6 @@ from node.settings.membership import (
 
 if TYPE_CHECKING:
     import subprocess
-
-    from cli.service import SystemdService
 
 
 class NodeFailure(msgspec.Struct, frozen=True):
@@ -50,7 +49,9 @@ def run_node(home: Home, passphrases: CliPassphraseSource, *, heals: bool = True
     keys = load_key_file(home.key_file)
     check_membership(home, config, keys)
     retired = [load_key_file(path) for path in home.retired_key_files]
-    (secrets, *older), _ = passphrases.open_together([keys, *retired], f"the node {config.name}")
+    (secrets, *older), _ = node_passphrases(home, passphrases).open_together(
+        [keys, *retired], f"the node {config.name}"
+    )
     if IS_COMPILED:
         from caretrace.merkle import compiled
 
@@ -70,7 +71,7 @@ def run_node(home: Home, passphrases: CliPassphraseSource, *, heals: bool = True
     _ending_file(home).unlink(missing_ok=True)
     try:
         older_secrets = [each["encryption"] for each in older]
-        status: int = process.run(home.path, secrets, older_secrets, heals=heals)
+        status: int = process.run(home.path, keys.node_keys(secrets), older_secrets, heals=heals)
     except supervision.StartError as error:
         if error.code != "home.in_use":
             _record_failure(home, NodeFailure(round(time.time() * 1000), error.code, str(error), error.hint))
@@ -85,8 +86,10 @@ def run_node(home: Home, passphrases: CliPassphraseSource, *, heals: bool = True
     )
 
 
-def require_startable(home: Home, service: "SystemdService | None", passphrase_file: Path | None) -> None:
+def require_startable(home: Home, service: SystemdService | None, passphrase_file: Path | None = None) -> Path | None:
     """Check what a node needs to start without a terminal: its settings, certificate, keys and passphrase.
+
+    Return the file with the passphrase, if it comes from one.
 
     Raises:
         CareTraceError, ConfigError, KeyFileError: it would not start.
@@ -96,13 +99,15 @@ def require_startable(home: Home, service: "SystemdService | None", passphrase_f
     load_http_certificate(home, config)
     check_membership(home, config, keys)
     if service and service.has_encrypted_passphrase:
-        return
-    passphrases = CliPassphraseSource(service.passphrase_file if service else passphrase_file)
+        return None
+    passphrases = node_passphrases(home, CliPassphraseSource(service.passphrase_file if service else passphrase_file))
     if keys.is_sealed and not passphrases.is_given:
-        detail = "a node in the background cannot ask for its passphrase"
+        places = " or ".join(map(str, stored_passphrase_files(home)))
+        detail = f"a node in the background cannot ask for its passphrase, and it is not in {places}"
         hint = "start it with --passphrase-file FILE, or set CARETRACE_PASSPHRASE"
         raise CareTraceError("passphrase.needed", detail, exit_code=Exit.USAGE, hint=hint)
     passphrases.open(keys, f"the node {config.name}")
+    return passphrases.file
 
 
 def last_node_failure(home: Home) -> NodeFailure | None:

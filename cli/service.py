@@ -9,11 +9,12 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import pairwise
 from pathlib import Path
 
 from caretrace.client.errors import CareTraceError
 from caretrace.client.locator import path_from_environment, pid_holding_lock
-from caretrace.keys.keyfile import KeyFileError, load_key_file
+from caretrace.keys.keyfile import KeyFile, KeyFileError, load_key_file
 from cli.home import start_with_pid_file, stop_by_pid_file
 from cli.passphrases import CliPassphraseSource
 from cli.session import resolve_home
@@ -160,8 +161,15 @@ class BackgroundProcess:
 
     def running_arguments(self) -> list[str]:
         """Return the arguments of the running process; none if it has ended, or was started in another way."""
-        noted = shlex.split(self._note.read_text("utf-8")) if self._note.exists() else []
+        noted = self._noted()
         return noted[1:] if noted[:1] == [str(pid_holding_lock(self.pid_file))] else []
+
+    def last_arguments(self) -> list[str]:
+        """Return the arguments of the last start in the background, also if that process has ended."""
+        return self._noted()[1:]
+
+    def _noted(self) -> list[str]:
+        return shlex.split(self._note.read_text("utf-8")) if self._note.exists() else []
 
     @property
     def _note(self) -> Path:
@@ -192,10 +200,10 @@ def home_and_service(option: Path | None) -> tuple[Home, SystemdService | None]:
     return home, service if Path(stated).resolve() == home.path.resolve() else None
 
 
-def node_arguments(home: Home, passphrase_file: Path | None) -> list[str]:
+def node_arguments(home: Home, passphrase_file: Path | None, *, heals: bool = True) -> list[str]:
     """Return the arguments that run a home's node from any folder."""
     unlock = ["--passphrase-file", str(passphrase_file.absolute())] if passphrase_file else []
-    return ["start", "--home", str(home.path.absolute()), *unlock]
+    return ["start", "--home", str(home.path.absolute()), *unlock, *["--no-heal"] * (not heals)]
 
 
 def passphrase_file_of(home: Home, service: SystemdService | None) -> Path:
@@ -203,17 +211,35 @@ def passphrase_file_of(home: Home, service: SystemdService | None) -> Path:
     return service.passphrase_file if service else home.path.with_name(f"{home.path.name}.passphrase")
 
 
-def find_stored_passphrase(home: Home) -> CliPassphraseSource | None:
-    """Return the passphrase that ``found`` or ``join`` has stored; None unless it decrypts the home's keys."""
-    try:
-        keys = load_key_file(home.key_file)
-        if not keys.is_sealed:
-            return None
-        stored = CliPassphraseSource(passphrase_file_of(*home_and_service(home.path)))
-        stored.open(keys, "the node")
-    except (CareTraceError, KeyFileError, OSError):
-        return None  # The caller asks for the passphrase, and reports a damaged key file.
-    return stored
+def node_passphrases(home: Home, given: CliPassphraseSource, keys: KeyFile | None = None) -> CliPassphraseSource:
+    """Return the source of a node's passphrase. Every command uses this order.
+
+    1. The file that the command was ``given`` for it.
+    2. A stored one that decrypts ``keys``, which are the home's unless they come from a backup.
+    3. CARETRACE_PASSPHRASE, which is often set for people's keys, and then the terminal.
+    """
+    return given if given.file else find_stored_passphrase(home, keys) or given
+
+
+def stored_passphrase_files(home: Home) -> list[Path]:
+    """Return the places for a node's passphrase: of ``vault seal``, the last background start, and ``found``."""
+    places = [dict(pairwise(BackgroundProcess.of_node(home).last_arguments())).get("--passphrase-file")]
+    with suppress(OSError):
+        places.insert(0, os.fsdecode(home.sealed_with_file.read_bytes()))
+    usual = passphrase_file_of(*home_and_service(home.path))
+    return list(dict.fromkeys([*(Path(each) for each in places if each), usual]))
+
+
+def find_stored_passphrase(home: Home, keys: KeyFile | None = None) -> CliPassphraseSource | None:
+    """Return the first stored passphrase that decrypts a home's keys, or these ``keys``."""
+    # The caller reports a damaged key file.
+    with suppress(KeyFileError, OSError):
+        keys = keys or load_key_file(home.key_file)
+        for file in stored_passphrase_files(home) if keys.is_sealed else ():
+            with suppress(CareTraceError, KeyFileError, OSError):
+                if file.is_file() and CliPassphraseSource(file).open(keys, "the node"):
+                    return CliPassphraseSource(file)
+    return None
 
 
 def _parse_environment_file(text: str) -> dict[str, str]:

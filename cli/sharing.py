@@ -5,9 +5,8 @@ others for the chart of each patient whom it admits.
 """
 
 import os
+import shlex
 from collections.abc import Iterable
-from itertools import pairwise
-from pathlib import Path
 
 from caretrace.answers.members import Proposal
 from caretrace.client.errors import CareTraceError, Exit
@@ -34,7 +33,7 @@ _SETTINGS = ("register_without_key", "discovery_partners")
 
 def format_sharing_command(key: object) -> str:
     """Return the command with which a hospital begins to share."""
-    return f"caretrace members share-for-treatment --key {key}"
+    return f"caretrace members share-for-treatment --key {shlex.quote(str(key))}"
 
 
 def save_sharing_settings(home: Home, hospitals: Iterable[str]) -> None:
@@ -65,9 +64,7 @@ def restart_to_share(home: Home) -> bool:
     """
     home, service = home_and_service(home.path)
     arguments = [] if service else BackgroundProcess.of_node(home).running_arguments()
-    if not arguments and home.is_in_test_network:
-        arguments = node_arguments(home, None)
-    if not (service or arguments):
+    if not (service or arguments or home.is_in_test_network):
         return False
     risks = [*find_stop_risks(home)]
     if not service:
@@ -77,9 +74,8 @@ def restart_to_share(home: Home) -> bool:
         detail = f"the settings are saved, but the node has not restarted: {risks[0].what}"
         hint = "type this command again later, or: caretrace restart"
         raise CareTraceError(risks[0].code, detail, exit_code=Exit.REFUSED, hint=hint)
-    passphrase_file = dict(pairwise(arguments)).get("--passphrase-file")
-    require_startable(home, service, Path(passphrase_file) if passphrase_file else None)
-    restart_node(home, service, arguments)
+    passphrase_file = require_startable(home, service)
+    restart_node(home, service, node_arguments(home, passphrase_file, heals="--no-heal" not in arguments))
     if reasons := await_node(home, service, START_S, ready=True).why_not:
         detail = f"the node has restarted, but is not ready: {'; '.join(reasons)}"
         raise CareTraceError("service.failed", detail, exit_code=Exit.UNHEALTHY, hint="caretrace doctor")

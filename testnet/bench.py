@@ -24,6 +24,7 @@ from click.core import ParameterSource
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, NodeClient
+from caretrace.keys.hardware_token import TokenUri
 from caretrace.protocol.block import EngineName
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.genesis import Genesis
@@ -32,6 +33,7 @@ from caretrace.protocol.receipt import verify_receipt
 from caretrace.protocol.transaction import decode_transaction
 from caretrace.protocol.versions import NEWEST, RELEASED
 from cli.command import CliCommand, CommandResult
+from cli.home import parse_node_token
 from cli.layout import format_fields
 from cli.options import INPUT_FOLDER
 from cli.options import engine as engine_option
@@ -336,6 +338,9 @@ class LoadPlan:
 )
 @click.option("--base-port", type=click.IntRange(1024, 65000), help="The first port of the network.  [a free one]")
 @click.option("--dir", "folder", type=INPUT_FOLDER, help="Folder for the network; removed afterwards.")
+@click.option(
+    "--token", metavar="URI", type=parse_node_token, help="A PKCS#11 token for the first node's signing keys."
+)
 @interrupting_on_termination()
 def bench(
     *,
@@ -353,6 +358,7 @@ def bench(
     rate: float | None,
     signers: int,
     folder: Path | None,
+    token: TokenUri | None,
 ) -> CommandResult:
     """Measure how a test network on this machine reads and ingests records.
 
@@ -380,7 +386,7 @@ def bench(
         raise usage_error("--kill applies only to the case peak", "add --case peak")
     place = Path(tempfile.mkdtemp(prefix="caretrace-bench-", dir=folder))
     network = partial(
-        _running, count=node_count, engine=engine, protocol=protocol, base_port=base_port, age=aged_entries
+        _running, count=node_count, engine=engine, protocol=protocol, base_port=base_port, age=aged_entries, token=token
     )
     try:
         machine = describe_machine(place)
@@ -437,6 +443,7 @@ def _running(
     protocol: int,
     base_port: int | None,
     age: int,
+    token: TokenUri | None,
     has_gateways: bool,
     is_relayed: bool = False,
     is_pilot: bool = False,
@@ -451,6 +458,7 @@ def _running(
         has_gateways=has_gateways,
         is_relayed=is_relayed,
         is_pilot=is_pilot,
+        token=token,
     )
     try:
         if age:

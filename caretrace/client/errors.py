@@ -53,6 +53,8 @@ _OTHER_EXITS = {
     "restriction.unfinished": Exit.NOT_COMMITTED,
     "seal.cannot_open": Exit.UNVERIFIED,
     "signature.unknown_key": Exit.NOT_FOUND,
+    "token.bad_uri": Exit.USAGE,
+    "token.unavailable": Exit.UNREACHABLE,
     "upgrade.not_next": Exit.USAGE,
     "vault.unreachable": Exit.UNREACHABLE,
     # These come with status 403, which otherwise means a refusal. Scripts know them by this exit code.
@@ -195,13 +197,14 @@ def usage_error(message: str, hint: str | None = None) -> CareTraceError:
 def coded_error_types() -> tuple[type[Exception], ...]:
     """Return the exceptions of ``keys`` and ``protocol`` that have a stable code; imported only when needed."""
     from caretrace.keys.did import DidError
+    from caretrace.keys.hardware_token import TokenError
     from caretrace.keys.keyfile import KeyFileError
     from caretrace.protocol.codec import DecodeError
     from caretrace.protocol.epochs import EpochError
     from caretrace.protocol.genesis import GenesisError
     from caretrace.protocol.receipt import ReceiptError
 
-    return DecodeError, DidError, EpochError, GenesisError, KeyFileError, ReceiptError
+    return DecodeError, DidError, EpochError, GenesisError, KeyFileError, ReceiptError, TokenError
 
 
 @contextmanager

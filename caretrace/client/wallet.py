@@ -35,6 +35,7 @@ from caretrace.keys.keyfile import (
 )
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.genesis import Member, load_file
+from caretrace.protocol.signatures import SigningKey
 
 # --- The wallet -------------------------------------------------------------------------------------------------------
 
@@ -77,7 +78,7 @@ class Key:
 
 
 def load_organisation_key(path: Path) -> Key:
-    """Read the file of an organisation's key, which is not in a wallet.
+    """Read an organisation's key, which is not in a wallet: from its file, or from the token that a URI names.
 
     Raises:
         CareTraceError: the file is missing, damaged, or has other keys.
@@ -406,7 +407,12 @@ class PassphraseSource(ABC):
             KeyFileError: the passphrase is wrong, or the file is damaged.
             CareTraceError: a passphrase is needed, and there is no way to ask for it.
         """
-        return key_file.open_secrets(self.of(name) if key_file.is_sealed else None)
+        (secrets,), _ = self.open_together([key_file], name)
+        return secrets
+
+    def open_organisation_key(self, key: Key) -> SigningKey:
+        """Return what signs with an organisation's or officer's key. It raises the errors of ``open``."""
+        return key.file.signing_key("organisation", self.open(key.file, key.name))
 
     def open_together(self, files: Sequence[KeyFile], name: str) -> tuple[list[dict[str, bytes]], bytes | None]:
         """Return the secrets of files with the same passphrase, and the passphrase; it is asked for once.

@@ -24,7 +24,7 @@ from caretrace.answers.gaps import RecordGap
 from caretrace.clinical.extracts import derive_from_secret, pseudonym_of, to_json
 from caretrace.keys.encryption import open_research, seal_research
 from caretrace.protocol.codec import Bytes16, Bytes32, DecodeError, Form, MemberName, Uint, Value, encode
-from caretrace.protocol.signatures import SignatureError, sign, verify_signature
+from caretrace.protocol.signatures import SignatureError, SigningKey, sign, verify_signature
 
 T = TypeVar("T", bound=Value)
 
@@ -40,7 +40,7 @@ class DeidentifiedRecord(Value, frozen=True, tag="view"):
 
 
 def sign_and_encrypt_study_message(
-    reader: bytes, service_seed: bytes, chain_id: bytes, subject: bytes, message: Value
+    reader: bytes, service_seed: SigningKey, chain_id: bytes, subject: bytes, message: Value
 ) -> bytes:
     """Sign a message about a study or a permit, and encrypt it to a researcher's X25519 key."""
     body = encode(message)

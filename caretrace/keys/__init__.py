@@ -4,5 +4,5 @@
 and wraps their data keys, and ``request_text`` encrypts messages between patients and hospitals. ``certificates``,
 ``certificate_check``, ``client_certificates``, ``self_signed``, ``server_certificate`` and ``tls_client`` handle X.509
 for TLS.
-``file_names`` encrypts a record's file name.
+``hardware_token`` signs with keys that stay in a PKCS#11 token. ``file_names`` encrypts a record's file name.
 """

@@ -23,7 +23,7 @@ from caretrace.protocol.block import (
 from caretrace.protocol.codec import Addresses, Bytes32, Bytes64, DecodeError, Form, MemberName, Uint, Value, encode
 from caretrace.protocol.epochs import EPOCHS_BYTES_MAX, EpochError, Epochs, load_epochs
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX, Genesis, GenesisError, load_file
-from caretrace.protocol.signatures import SignatureError, sign, verify_signature
+from caretrace.protocol.signatures import SignatureError, SigningKey, sign, verify_signature
 
 INVITE_VERSION = 0
 INVITE_BYTES_MAX = EPOCHS_BYTES_MAX + 2 * GENESIS_BYTES_MAX
@@ -84,7 +84,7 @@ def invite_preimage(invite: bytes) -> bytes:
     return b"CARETRACE/invite/1" + sha256(invite).digest()
 
 
-def sign_invite(invite: Invite, service_seed: bytes) -> bytes:
+def sign_invite(invite: Invite, service_seed: SigningKey) -> bytes:
     """Return the file of an invite."""
     data = encode(invite)
     return encode(SignedInvite(data, sign(service_seed, invite_preimage(data))))

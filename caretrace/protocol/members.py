@@ -26,7 +26,7 @@ from caretrace.protocol.codec import (
     encode,
 )
 from caretrace.protocol.declaring import EventBase, method
-from caretrace.protocol.signatures import SignatureError, sign, verify_signature
+from caretrace.protocol.signatures import SignatureError, SigningKey, sign, verify_signature
 
 # --- Changes that members vote on -------------------------------------------------------------------------------------
 
@@ -488,7 +488,7 @@ class SignedAddress(Value, frozen=True):
         return self.stated.number, self.stated.addresses
 
 
-def sign_address(node_seed: bytes, stated: NodeAddress) -> SignedAddress:
+def sign_address(node_seed: SigningKey, stated: NodeAddress) -> SignedAddress:
     """Sign an address with the member's node key."""
     return SignedAddress(stated, sign(node_seed, stated.preimage()))
 

@@ -41,7 +41,7 @@ from caretrace.protocol.record import (
     RegisterRecordOfKinds,
     RegisterRecords,
 )
-from caretrace.protocol.signatures import sign, verify_signature
+from caretrace.protocol.signatures import SigningKey, sign, verify_signature
 from caretrace.protocol.study import SetResearchRule, SetSealedRule
 
 TRANSACTION_VERSION = 0
@@ -207,7 +207,7 @@ def encode_body(
     )
 
 
-def sign_body(body: bytes, seed: bytes) -> bytes:
+def sign_body(body: bytes, seed: SigningKey) -> bytes:
     """Sign a body with the seed of one of its signers' keys."""
     return sign(seed, signing_preimage(body))
 

@@ -40,6 +40,7 @@ from cli.ledger_archiving import LedgerBackup
 from cli.options import FILE, FOLDER, INPUT_FOLDER, new_passphrase_options, passphrase_option
 from cli.passphrases import CliPassphraseSource
 from cli.progress import Progress
+from cli.service import home_and_service, node_passphrases
 from cli.session import load_config_file_or_running, resolve_home
 from cli.summary import StatusMark, format_count, format_size
 from cli.times import RETENTION
@@ -409,10 +410,11 @@ def verify_backup_folder(
     words = None
     identities: list[Identity] = []
     if key_file:
-        node_passphrases = CliPassphraseSource(node_passphrase_file, "--node-passphrase-file")
+        given = CliPassphraseSource(node_passphrase_file, "--node-passphrase-file")
 
         def open_keys(files: Sequence[KeyFile]) -> list[bytes]:
-            return [each["encryption"] for each in node_passphrases.open_together(files, "the node's keys")[0]]
+            source = node_passphrases(home_and_service(None)[0], given, files[0])
+            return [each["encryption"] for each in source.open_together(files, "the node's keys")[0]]
 
         identities = load_backup_key(key_file, lambda: passphrases.of(key_file.name))
         with Progress("decrypted", "records") as progress:

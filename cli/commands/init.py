@@ -8,6 +8,7 @@ from click.core import ParameterSource
 
 from caretrace.client.errors import usage_error
 from caretrace.client.wallet import load_organisation_key
+from caretrace.keys.hardware_token import TokenUri, is_token_uri
 from cli.command import CliCommand, CommandResult, wants_json
 from cli.home import (
     ABOUT_RETENTION,
@@ -18,10 +19,12 @@ from cli.home import (
     NewHomeSettings,
     card_path_beside_key,
     create_home,
+    is_key_at_hand,
     listen_addresses_for,
     require_member_name,
     require_same_home,
     save_settings,
+    token_option,
 )
 from cli.layout import format_fields
 from cli.options import FILE, FOLDER, if_needed_option, new_passphrase_options
@@ -58,7 +61,9 @@ _NOT_APART = (
     show_default=True,
     help="Whether the node votes on blocks.",
 )
-@click.option("--organisation-key", metavar="FILE", type=FILE, help="File for the new key.  [NAME-organisation.key]")
+@click.option(
+    "--organisation-key", metavar="FILE", type=FILE, help="The new key's file or URI.  [NAME-organisation.key]"
+)
 @click.option("--rejoin", metavar="FILE", type=FILE, help="Your organisation's existing key; all other keys are new.")
 @click.option("--organisation-passphrase-file", metavar="FILE", type=FILE, help="File with that key's passphrase.")
 @click.option(
@@ -68,6 +73,7 @@ _NOT_APART = (
     envvar="CARETRACE_RETAIN_YEARS",
     help="How long your law requires you to keep a record that its patient wants erased.",
 )
+@token_option
 @if_needed_option
 @new_passphrase_options
 def init_node_home(
@@ -81,6 +87,7 @@ def init_node_home(
     rejoin: Path | None,
     organisation_passphrase_file: Path | None,
     retain_years: int | None,
+    token: TokenUri | None,
     if_needed: bool,
     passphrases: CliPassphraseSource,
     no_passphrase: bool,
@@ -103,7 +110,10 @@ def init_node_home(
     fields = {"name": name, "home": str(place.path), "card": str(place.card_file), "organisation_key": str(cold)}
     if if_needed and place.config_file.exists():
         require_same_home(place, _given_home_options())
-        if cold.exists() and load_organisation_key(cold).did != load_card(place.card_file).member().organisation_key:
+        if (
+            is_key_at_hand(cold)
+            and load_organisation_key(cold).did != load_card(place.card_file).member().organisation_key
+        ):
             raise usage_error(f"{cold} is not the organisation key of {name}'s home", "--organisation-key FILE")
         found = CommandResult(fields | {"retain_years": retain_years, "created": False}, format_fields(fields.items()))
         return found.with_sentence(f"{name} has its home in {place.path} already.")
@@ -116,12 +126,13 @@ def init_node_home(
         organisation_key=cold,
         passphrase=passphrases.choose(f"the node {name}", unprotected=no_passphrase),
         organisation_passphrase=None
-        if rejoin
+        if rejoin or is_token_uri(cold)
         else cold_source.choose(f"the organisation {name}", unprotected=no_passphrase),
         http_tcp=http_tcp,
         role=role,
         rejoins=rejoin is not None,
         retain_years=retain_years,
+        token=token,
     )
     create_home(wanted)
     is_attended = not (no_passphrase or passphrases.is_given) and has_terminal()
@@ -151,6 +162,8 @@ def _given_home_options() -> dict[str, object]:
 
 
 def _about_cold_key(file: Path, name: str, *, is_new: bool) -> str:
+    if is_token_uri(file):
+        return f"KEEP THE ORGANISATION KEY'S PIN OFF THIS MACHINE: that key replaces every other key of {name}."
     card = f"\nKeep {card_path_beside_key(file)} beside it: found sign compares the draft with it." if is_new else ""
     return f"TAKE {file} OFFLINE: it replaces every other key of {name}, and a node never needs it.{card}"
 

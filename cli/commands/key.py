@@ -14,7 +14,15 @@ from caretrace.client.session import Session
 from caretrace.client.wallet import Key, Wallet, load_organisation_key, replacement_key_path
 from caretrace.client.writing import commit
 from caretrace.keys.did import encode_did, is_did, parse_did
-from caretrace.keys.keyfile import KeyFile, Kind, copy_key_file, create_key_file, load_key_file, new_secrets
+from caretrace.keys.keyfile import (
+    KeyFile,
+    Kind,
+    copy_key_file,
+    create_key_file,
+    ensure_organisation_key,
+    load_key_file,
+    new_secrets,
+)
 from caretrace.protocol.people import (
     KeyRotated,
     RotateKey,
@@ -64,15 +72,12 @@ def create_personal_keys(
 def create_signing_officer_key(path: Path, passphrases: CliPassphraseSource, no_passphrase: bool) -> CommandResult:
     """Create the key of an officer, who signs for a member, and show its public key. This needs no network.
 
-    If FILE exists, it is only shown. Keep the file away from the node's machine.
+    If FILE exists, it is only shown. Keep the file away from the node's machine. FILE may be a pkcs11: URI.
     """
-    is_new = not path.exists()
-    if is_new:
-        chosen = passphrases.choose(str(path), unprotected=no_passphrase)
-        create_key_file(path, "organisation", new_secrets("organisation"), chosen)
+    is_new = ensure_organisation_key(path, lambda: passphrases.choose(str(path), unprotected=no_passphrase))
     found = load_organisation_key(path)
     fields = {"file": str(path), "public_key": found.did.hex(), "created": is_new}
-    note = "" if found.file.is_sealed else "This is a TEST KEY: its file has no passphrase."
+    note = "" if found.file.is_sealed or found.file.token_keys else "This is a TEST KEY: its file has no passphrase."
     return CommandResult(fields, format_fields(fields.items()), note).with_sentence(
         f"{path} has {'a new' if is_new else 'an'} officer's key. Its public part is:", found.did.hex()
     )

@@ -1,16 +1,15 @@
 """``caretrace restart``: restarts a node, if the network can spare it and it would start again."""
 
-from itertools import pairwise
 from pathlib import Path
 
 import click
 
-from caretrace.client.errors import CareTraceError, Exit
+from caretrace.client.errors import CareTraceError, Exit, usage_error
 from cli.command import CliCommand, CommandResult
 from cli.home import format_home_option, refuse_root_in_others_home, running_pid
 from cli.layout import format_fields
 from cli.lifecycle import START_S, await_node, find_gateway, restart_gateway, restart_node
-from cli.options import FOLDER, SecondsParam
+from cli.options import FILE, FOLDER, SecondsParam
 from cli.preflight import find_environment_risks, find_stop_risks, force_option, warn_or_refuse_on_risks
 from cli.running import require_startable
 from cli.service import BackgroundProcess, home_and_service, node_arguments
@@ -32,17 +31,21 @@ from node.settings.home import Home
     show_default=True,
     help="How long to wait until it is ready.",
 )
+@click.option("--passphrase-file", metavar="FILE", type=FILE, help="File with the node's passphrase.  [the stored one]")
 @force_option
-def restart_running_node(home: Path | None, with_gateway: bool, timeout_s: float, force: bool) -> CommandResult:
+def restart_running_node(
+    home: Path | None, with_gateway: bool, timeout_s: float, passphrase_file: Path | None, force: bool
+) -> CommandResult:
     """Restart a node that runs as a service or in the background, and wait until it is ready.
 
     The command first checks the settings and the keys, and that the other validators have a quorum without this one.
     Exit code 8 if the node runs again, but is not ready in time.
     """
     place, service = home_and_service(home)
-    arguments = [] if service else _find_arguments(place)
-    given = dict(pairwise(arguments)).get("--passphrase-file")
-    require_startable(place, service, Path(given) if given else None)
+    if service and passphrase_file:
+        raise usage_error("a service reads its own passphrase file", f"systemctl edit {service.name}")
+    heals = bool(service) or "--no-heal" not in _find_arguments(place)
+    arguments = node_arguments(place, require_startable(place, service, passphrase_file), heals=heals)
     gateway = find_gateway(place, service) if with_gateway else None
     if running_pid(place):
         warn_or_refuse_on_risks(

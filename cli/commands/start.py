@@ -19,7 +19,7 @@ from cli.lifecycle import START_S, await_node, find_gateway, restart_gateway, re
 from cli.options import FILE, FOLDER, passphrase_option
 from cli.passphrases import CliPassphraseSource
 from cli.running import require_startable, run_node
-from cli.service import BackgroundProcess, find_stored_passphrase, home_and_service, node_arguments
+from cli.service import BackgroundProcess, home_and_service, node_arguments
 from cli.session import resolve_home
 from node.settings.home import Home
 
@@ -48,8 +48,6 @@ def start_node(
     if genesis:
         load_key_file(place.key_file)
         _place_genesis(place, genesis)
-    if not passphrases.is_given:
-        passphrases = find_stored_passphrase(place) or passphrases
     if background:
         return _start_in_background(place, passphrases.file, heals=not keeps)
     return run_node(place, passphrases, heals=not keeps)
@@ -63,8 +61,9 @@ def _start_in_background(home: Home, passphrase_file: Path | None, *, heals: boo
         elif not heals:
             hint = f"add it to ExecStart: systemctl edit {service.name}"
             raise usage_error("--no-heal cannot be passed to a service", hint)
-        require_startable(home, service, passphrase_file)
-        restart_node(home, service, node_arguments(home, passphrase_file) + ["--no-heal"] * (not heals))
+        restart_node(
+            home, service, node_arguments(home, require_startable(home, service, passphrase_file), heals=heals)
+        )
     name = await_node(home, service, START_S, ready=False).name
     gateway = find_gateway(home, service)
     if gateway and not gateway.is_listening():

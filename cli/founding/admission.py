@@ -15,6 +15,7 @@ import msgspec
 
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.protocol.invite import load_invite
+from caretrace.protocol.signatures import SigningKey
 from cli.founding.invitation import Invitation
 from cli.founding.meeting import (
     AttendanceUpdate,
@@ -69,7 +70,12 @@ def await_invite(me: JoiningMember, *, yes: bool) -> bytes:
 
 
 def deliver_invite(
-    invitation: Invitation, node_seed: bytes, proxy: Proxy | None, write_invite: Callable[[str], bytes]
+    invitation: Invitation,
+    node_seed: SigningKey,
+    proxy: Proxy | None,
+    write_invite: Callable[[str], bytes],
+    *,
+    yes: bool,
 ) -> tuple[MemberCard, bytes]:
     """Dial a hospital, and send it the invite for its name. Return its card and that invite.
 
@@ -90,7 +96,7 @@ def deliver_invite(
         words = authentication_words(_both(card, terms), terms.promises, nonces)
         meeting.broadcast(RevealedNonces(nonces))
         print_status(f"{card.name} at {', '.join(card.addresses)} wants to join.")
-        confirm_authentication_words(words, is_waived=False)
+        confirm_authentication_words(words, is_waived=yes)
         meeting.broadcast(Confirmation())
         meeting.expect(Confirmation)
     return card, terms.content

@@ -11,6 +11,7 @@ from typing import Annotated, Protocol, TypeVar
 import msgspec
 
 from caretrace.client.errors import CareTraceError, Exit
+from caretrace.protocol.signatures import SigningKey
 from cli.prompts import ask_yes_or_no, print_status
 from node.proxy import Proxy
 from node.settings.membership import MemberCard
@@ -194,7 +195,7 @@ class FoundingSession:
 
 
 @contextmanager
-def open_founding_session(node_seed: bytes, secret: bytes) -> Iterator[FoundingSession]:
+def open_founding_session(node_seed: SigningKey, secret: bytes) -> Iterator[FoundingSession]:
     """Open a session for a founding or an admission. If this side fails, the others learn why."""
     # Imported late: it loads libp2p, which takes a second that no other command should spend.
     from node.runtime.libp2p_loading import load_libp2p
@@ -219,7 +220,7 @@ def confirm_authentication_words(words: str, *, is_waived: bool) -> None:
     """
     print_status(f"Read these words aloud:  {words}")
     if not is_waived and not ask_yes_or_no(
-        "Do you know each name, and do all see the same words?", "yes or no in a terminal"
+        "Do you know each name, and do all see the same words?", "yes or no in a terminal, or --yes"
     ):
         hint = "if words or names were wrong, somebody has interfered. Begin again, and keep the new invitation private"
         raise CareTraceError("founding.not_confirmed", "the authentication words were not confirmed", hint=hint)

@@ -14,8 +14,10 @@ from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.locator import default_node_home
 from caretrace.client.session import Session
 from caretrace.client.wallet import load_organisation_key
+from caretrace.keys.hardware_token import TokenUri, is_token_uri
 from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import write_private
+from caretrace.protocol.signatures import SigningKey
 from cli.command import TerminalFeedback
 from cli.home import (
     ABOUT_RETENTION,
@@ -24,10 +26,12 @@ from cli.home import (
     NewHomeSettings,
     create_home,
     format_home_option,
+    is_key_at_hand,
     listen_addresses_for,
     require_member_name,
     require_same_home,
     save_settings,
+    token_option,
 )
 from cli.lifecycle import await_node
 from cli.options import FILE, FOLDER, Function, if_needed_option, with_options
@@ -50,11 +54,12 @@ _OPTIONS = (
     click.option("--port", type=click.IntRange(1, 65535), help=f"TCP port of the node.  [{USUAL_PORT}]"),
     click.option("--role", type=click.Choice(["validator", "observer"]), help="Whether the node votes.  [validator]"),
     click.option("--retain-years", metavar="YEARS", type=YEARS, help="How long your law requires you to keep records."),
-    click.option("--organisation-key", metavar="FILE", type=FILE, help="That key's file.  [NAME-organisation.key]"),
+    click.option("--organisation-key", metavar="FILE", type=FILE, help="Its file or URI.  [NAME-organisation.key]"),
     click.option(_ORGANISATION_OPTION, metavar="FILE", type=FILE, help="File with that key's passphrase."),
     click.option("--offline", is_flag=True, help="That key is on another machine: sign there with found sign."),
     click.option("--passphrase-file", metavar="FILE", type=FILE, help="File with the node's passphrase."),
     click.option("--no-passphrase", is_flag=True, help="Create test keys without protection."),
+    token_option,
     click.option("--yes", is_flag=True, help="Do not compare the words. Only if you run all the machines yourself."),
     click.option("--no-start", is_flag=True, help="Only prepare the home; caretrace start runs the node later."),
     click.option(
@@ -90,6 +95,7 @@ class NewHospitalOptions:
     offline: bool
     passphrase_file: Path | None
     no_passphrase: bool
+    token: TokenUri | None
     yes: bool
     no_start: bool
     share_for_treatment: bool | None
@@ -129,8 +135,8 @@ class JoiningMember:
     passphrase_file: Path | None
     organisation_key: Path
     has_joined: bool
-    node_seed: bytes = field(repr=False)
-    organisation_seed: bytes | None = field(repr=False)
+    node_seed: SigningKey = field(repr=False)
+    organisation_seed: SigningKey | None = field(repr=False)
 
     def start(self) -> None:
         """Start the node: as the service if it has one, else in the background."""
@@ -163,7 +169,7 @@ class JoiningMember:
             lines.append(f"The node runs in the background, and writes node.log. After a reboot: {start} --background")
         if self.passphrase_file:
             lines.append(f"Keep a copy of {self.passphrase_file}: a restored node needs it.")
-        if self.organisation_key.exists():
+        if not is_token_uri(self.organisation_key) and self.organisation_key.exists():
             lines.append(f"Take {self.organisation_key} off this machine. It replaces all other keys.")
         is_found = home_and_service(None)[0] == self.home
         return [*lines, "Next: caretrace setup" + ("" if is_found else f" {format_home_option(self.home.path)}")]
@@ -214,6 +220,8 @@ def prepare_member_home(options: NewHospitalOptions, *, signs: bool) -> JoiningM
     node_keys = load_key_file(home.key_file)
     described = {"--name": options.name, "--host": options.host, "--port": options.port, "--role": options.role}
     require_same_home(home, described)
+    if options.token and not node_keys.token_keys:
+        raise usage_error(f"{home.path} was created without --token", "omit it; members rekey --token moves the keys")
     if has_joined:
         require_same_home(home, {"--retain-years": options.retain_years})
     elif options.retain_years is not None:
@@ -224,12 +232,13 @@ def prepare_member_home(options: NewHospitalOptions, *, signs: bool) -> JoiningM
         node_keys.open_secrets(passphrase)
         _store_passphrase(passphrase_file, passphrase)
     key_file = options.organisation_key or Path(f"{card.name}-organisation.key")
-    node_seed = b""
+    node_seed: SigningKey = b""
     if has_joined:
         # Only a missing vote needs a key now. The organisation's is usually offline by then.
-        signs = signs and bool(options.share_for_treatment) and key_file.exists()
+        signs = signs and bool(options.share_for_treatment) and is_key_at_hand(key_file)
     else:
-        node_seed = CliPassphraseSource(passphrase_file).open(node_keys, f"the node {card.name}")["node"]
+        opened = CliPassphraseSource(passphrase_file).open(node_keys, f"the node {card.name}")
+        node_seed = node_keys.signing_key("node", opened)
     return JoiningMember(
         home=home,
         config=config,
@@ -255,7 +264,9 @@ def _create(home: Home, options: NewHospitalOptions, passphrase_file: Path) -> N
         years = ask_until_valid("Years to keep records", "--retain-years", YEARS)
     key_file = options.organisation_key or Path(f"{name}-organisation.key")
     source = CliPassphraseSource(options.organisation_passphrase_file, _ORGANISATION_OPTION)
-    of_organisation = source.choose(str(key_file), unprotected=options.no_passphrase)
+    of_organisation = (
+        None if is_token_uri(key_file) else source.choose(str(key_file), unprotected=options.no_passphrase)
+    )
     of_node = None
     if not options.no_passphrase:
         if not passphrase_file.exists():
@@ -273,6 +284,7 @@ def _create(home: Home, options: NewHospitalOptions, passphrase_file: Path) -> N
         organisation_passphrase=of_organisation,
         role=options.role or "validator",
         retain_years=years,
+        token=options.token,
     )
     create_home(wanted)
     return wanted
@@ -294,14 +306,13 @@ def _store_passphrase(file: Path, passphrase: bytes) -> None:
     write_private(file, passphrase + b"\n", replace=False)
 
 
-def _open(key_file: Path, card: MemberCard, options: NewHospitalOptions, created: NewHomeSettings | None) -> bytes:
-    if not key_file.exists():
+def _open(key_file: Path, card: MemberCard, options: NewHospitalOptions, created: NewHomeSettings | None) -> SigningKey:
+    if not is_key_at_hand(key_file):
         hint = "name it with --organisation-key FILE, or sign on another machine with --offline"
         raise CareTraceError("keyfile.not_found", f"there is no {key_file}", hint=hint)
     key = load_organisation_key(key_file)
     if key.did != card.member().organisation_key:
         raise usage_error(f"{key_file} is not the organisation key of {card.name}'s home", "--organisation-key FILE")
     if created:
-        return key.file.open_secrets(created.organisation_passphrase)["organisation"]
-    source = CliPassphraseSource(options.organisation_passphrase_file, _ORGANISATION_OPTION)
-    return source.open(key.file, str(key_file))["organisation"]
+        return CliPassphraseSource(known=created.organisation_passphrase).open_organisation_key(key)
+    return CliPassphraseSource(options.organisation_passphrase_file, _ORGANISATION_OPTION).open_organisation_key(key)

@@ -19,6 +19,7 @@ import trio
 from libp2p.peer.id import ID
 
 from caretrace.client.errors import CareTraceError, Exit
+from caretrace.protocol.signatures import SigningKey
 from node.ledger.network import tcp
 from node.ledger.network.dialler import Dialler
 from node.ledger.network.frames import FrameDecoder, encode_frame
@@ -52,7 +53,7 @@ class _Connection:
 class FoundingConnections:
     """The connections of one command, by id. A thread serves them while the context lasts."""
 
-    def __init__(self, node_seed: bytes, secret: bytes) -> None:
+    def __init__(self, node_seed: SigningKey, secret: bytes) -> None:
         """Take the key that identifies this side, and the secret of the invitation."""
         quiet_library_logs()
         self._transport = Libp2pTransport(node_seed, _GREETING_S)

@@ -60,7 +60,9 @@ class NodeReadiness:
 
     def conditions(self) -> list[NodeCondition]:
         """Return the faults for which this node cannot serve now; empty if it is ready."""
-        faults = [*self._consensus_faults(), *self._lag_faults()]
+        # Without its token the node neither votes nor connects, so the faults of consensus would only mislead.
+        token = self._node.token_watch.problem
+        faults = [self._fault("vault_down", token)] if token else [*self._consensus_faults(), *self._lag_faults()]
         stalled_s = self._replica.driver.stalled_s
         if not faults and stalled_s > STALLED_S_MAX:
             # A non-voting node is also connected, and may not report that it does not vote.

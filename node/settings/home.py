@@ -150,13 +150,23 @@ class Home:
 
     @property
     def run_folder(self) -> Path:
-        """Files that only exist while the node runs: sockets and the pid file."""
+        """Files about the node's process on this machine, such as sockets and the pid file."""
         return self.path / "run"
 
     @property
     def pid_file(self) -> Path:
         """The process id in decimal; the running node holds an exclusive ``flock`` on this file."""
         return self.run_folder / "node.pid"
+
+    @property
+    def sealed_with_file(self) -> Path:
+        """The path of the passphrase that ``vault seal`` has written last."""
+        return self.run_folder / "sealed-with"
+
+    @property
+    def refused_pin_file(self) -> Path:
+        """The time of the file whose PIN the node's hardware token has refused."""
+        return self.run_folder / "refused-pin"
 
     @property
     def fault_file(self) -> Path:

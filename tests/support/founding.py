@@ -23,11 +23,12 @@ def found(
     later: Sequence[str] = (),
     sealed: Mapping[str, Path] | None = None,
     protocol: int | None = None,
+    in_token: Mapping[str, tuple[str, str]] = {},
 ) -> None:
     """Have each founder make a home, and all of them sign the genesis file; no node runs yet.
 
     Commands also find the homes of those who join ``later``, once there are any. The keys of a founder in ``sealed``
-    are sealed with the passphrase in that file.
+    are sealed with the passphrase in that file. One ``in_token`` has the URIs of its token and its organisation key.
     """
     ports = iter(range(base_port(), 1 << 16))
     places = [
@@ -39,13 +40,15 @@ def found(
     Cluster(network.folder, "four", tuple(places)).save()
     opening = {name: ("--passphrase-file", str(file)) for name, file in (sealed or {}).items()}
     for name in founders:
-        make_home(network, name, *opening.get(name, ("--no-passphrase",)))
+        token = ("--token", in_token[name][0], "--organisation-key", in_token[name][1]) if name in in_token else ()
+        make_home(network, name, *opening.get(name, ("--no-passphrase",)), *token)
     draft = str(network.folder / "genesis.draft.json")
     cards = [str(network.place(name).home / "card.json") for name in founders]
     version = () if protocol is None else ("--protocol", str(protocol))
     network.ask("found", *cards, "--network", "four", *version, "--out", draft)
     for name in founders:
-        network.ask("found", "sign", draft, "--key", cold_key(network, name), *opening.get(name, ()))
+        key = in_token[name][1] if name in in_token else cold_key(network, name)
+        network.ask("found", "sign", draft, "--key", key, *opening.get(name, ()))
 
 
 def make_home(network: RunningNetwork, name: str, *protection: str) -> None:

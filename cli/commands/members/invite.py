@@ -21,7 +21,7 @@ from caretrace.client.http import from_hex
 from caretrace.client.lookup import call_operation, current_members
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339_from_ms
-from caretrace.keys.keyfile import KeyFile, load_key_file
+from caretrace.keys.keyfile import KeyFile, NodeKeys, load_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.operations.ledger import EPOCHS_FILE, GENESIS_FILE, STATE, OneKey
 from caretrace.protocol.block import (
@@ -47,7 +47,8 @@ from cli.home import (
 )
 from cli.layout import format_fields
 from cli.options import FILE, normalise_id_or_member_name, with_signing_session
-from cli.service import find_stored_passphrase
+from cli.passphrases import CliPassphraseSource
+from cli.service import node_passphrases
 from cli.session import home_of_node
 from cli.summary import Summary
 from node.proxy import configured_proxy
@@ -61,8 +62,9 @@ from node.settings.home import load_config
 )
 @click.argument("name", metavar="INVITATION|NAME", type=normalise_id_or_member_name)
 @click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [NAME.card.json, or NAME.invite]")
+@click.option("--yes", is_flag=True, help="Do not compare the words. Only if you run both machines yourself.")
 @with_signing_session
-def invite_hospital(session: Session, name: str, out: Path | None) -> CommandResult:
+def invite_hospital(session: Session, name: str, out: Path | None, yes: bool) -> CommandResult:
     """Give a hospital an invite, with the network's identity and the members' addresses.
 
     With the INVITATION that its join --wait has printed, the command connects to the hospital and fetches its card. You
@@ -72,7 +74,7 @@ def invite_hospital(session: Session, name: str, out: Path | None) -> CommandRes
     the node's passphrase.
     """
     if is_invitation(name):
-        return _invite_online(session, read_invitation(name, "admission"), out)
+        return _invite_online(session, read_invitation(name, "admission"), out, yes=yes)
     require_member_name(name)
     keys = load_key_file(home_of_node(session).key_file)
     made = _invite_for(session, keys, name)
@@ -96,7 +98,7 @@ def format_invite_fingerprint(verified_invite: VerifiedInvite) -> str:
     )
 
 
-def _invite_online(session: Session, invitation: Invitation, out: Path | None) -> CommandResult:
+def _invite_online(session: Session, invitation: Invitation, out: Path | None, *, yes: bool) -> CommandResult:
     home = home_of_node(session)
     keys = load_key_file(home.key_file)
     seeds = _open_node_keys(session, keys)
@@ -105,6 +107,7 @@ def _invite_online(session: Session, invitation: Invitation, out: Path | None) -
         seeds["node"],
         configured_proxy(home, load_config(home, os.environ)),
         lambda name: sign_invite(_invite_for(session, keys, name), seeds["service"]),
+        yes=yes,
     )
     place = out or Path(f"{card.name}.card.json")
     write_private(place, msgspec.json.format(msgspec.json.encode(card)) + b"\n", replace=True)
@@ -115,9 +118,10 @@ def _invite_online(session: Session, invitation: Invitation, out: Path | None) -
     return CommandResult(invite_fields(load_invite(data)) | {"card": str(place)}, text)
 
 
-def _open_node_keys(session: Session, keys: KeyFile) -> dict[str, bytes]:
-    source = find_stored_passphrase(home_of_node(session)) or session.passphrases
-    return source.open(keys, f"the node {session.status.member}")
+def _open_node_keys(session: Session, keys: KeyFile) -> NodeKeys:
+    assert isinstance(session.passphrases, CliPassphraseSource), "a command's session has its options"
+    source = node_passphrases(home_of_node(session), session.passphrases)
+    return keys.node_keys(source.open(keys, f"the node {session.status.member}"))
 
 
 def _invite_for(session: Session, keys: KeyFile, name: str) -> Invite:

@@ -34,7 +34,8 @@ from caretrace.client.http import Hex, Json
 from caretrace.client.lookup import fetch_current_status, fetch_member
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
-from caretrace.keys.keyfile import KeyFile, KeyFileMissingError, create_key_file, load_key_file, new_secrets
+from caretrace.keys.hardware_token import TokenUri
+from caretrace.keys.keyfile import KeyFile, KeyFileMissingError, create_key_file, load_key_file, new_node_keys
 from caretrace.operations.study import STUDIES
 from caretrace.protocol.epochs import EPOCHS_BYTES_MAX, EpochError, load_epochs
 from caretrace.protocol.members import (
@@ -52,13 +53,20 @@ from cli.commands.members.transactions import (
     signing_officers_of,
     submit_member_transaction,
 )
-from cli.home import format_home_option, install_rotated_node_keys, run_as_home_owner, running_pid, write_card_with_keys
+from cli.home import (
+    format_home_option,
+    install_rotated_node_keys,
+    run_as_home_owner,
+    running_pid,
+    token_option,
+    write_card_with_keys,
+)
 from cli.layout import format_fields
 from cli.lifecycle import format_restart_command
 from cli.options import FILE, FOLDER, INPUT, with_signing_session
 from cli.passphrases import CliPassphraseSource
 from cli.preflight import find_rekey_risks, force_option, is_node_answering, warn_or_refuse_on_risks
-from cli.service import find_stored_passphrase
+from cli.service import node_passphrases
 from cli.session import home_of_node
 from node.settings.home import Home, load_config
 from node.settings.membership import MemberCard, load_card, load_genesis
@@ -92,6 +100,8 @@ class _Member(msgspec.Struct, array_like=True):
 @click.option("--only", "kinds", multiple=True, type=click.Choice(_KINDS), help="Replace only this key.  [all three]")
 @click.option("--of", "folder_of", metavar="DIR", type=FOLDER, help="Home with the keys.  [that of --node]")
 @click.option("--card", metavar="FILE", type=INPUT, help="The card of another member's new home. Requires --out.")
+@token_option
+@click.option("--no-token", is_flag=True, help="Make the new keys in a file, although the old ones are in a token.")
 @key_option
 @out_option
 @organisation_passphrase_option
@@ -99,7 +109,7 @@ class _Member(msgspec.Struct, array_like=True):
     "--node-passphrase-file",
     metavar="FILE",
     type=FILE,
-    help="File with the node's passphrase.  [the one that found or join has stored, else --passphrase-file]",
+    help="File with the node's passphrase.  [the stored one, else --passphrase-file]",
 )
 @click.option(
     "--appointed", metavar="FILE", type=INPUT, help="Proof that the ledger has accepted the new keys in the home."
@@ -112,6 +122,8 @@ def rotate_node_keys(
     kinds: tuple[str, ...],
     folder_of: Path | None,
     card: Path | None,
+    token: TokenUri | None,
+    no_token: bool,
     key_file: Path | None,
     out: Path | None,
     organisation_passphrase_file: Path | None,
@@ -133,6 +145,8 @@ def rotate_node_keys(
     member can send you the proof: caretrace receipt state member NAME and caretrace ledger export --epochs. Use both
     files with --appointed and --epochs.
     """
+    if token and (card or no_token or kinds == ("encryption",)):
+        raise usage_error("--token takes no --card or --no-token, and the encryption key stays in its file")
     if card:
         if out is None or any((kinds, folder_of, key_file, appointed, epochs)):
             raise usage_error("--card requires --out FILE, and takes no --only, --of, --key, --appointed or --epochs")
@@ -145,8 +159,9 @@ def rotate_node_keys(
     if not is_interrupted and not proven:
         signer.require_enough(name, 1)
     is_at_work = proven and not is_interrupted  # The home has lost its record that these keys are appointed.
+    token = token or (None if no_token or proven else token_of(home))
     own = _node_passphrases(session, home, node_passphrase_file)
-    fresh = load_key_file(home.key_file) if is_at_work else _fresh_keys(home, name, kinds or _KINDS, own)
+    fresh = load_key_file(home.key_file) if is_at_work else _fresh_keys(home, name, kinds or _KINDS, own, token)
     # It stays None until the checks have passed. Then it has the keys that the ledger lacks, which may be none.
     changed = None
     try:
@@ -157,8 +172,8 @@ def rotate_node_keys(
         changed = differing
         told = _have_appointed(session, name, fresh, signer, changed) if changed else CommandResult({})
     except BaseException as error:
-        # Errors about a passphrase or about officers arise while signing, before anything is sent.
-        is_unsent = changed is None or getattr(error, "code", "").startswith(("passphrase.", "officers."))
+        # Errors about a passphrase, officers or a token arise while signing, before anything is sent.
+        is_unsent = changed is None or getattr(error, "code", "").startswith(("passphrase.", "officers.", "token."))
         if is_unsent and not is_interrupted:
             # If these keys stayed, the next command would appoint them, whatever --only says then.
             home.next_key_file.unlink(missing_ok=True)
@@ -187,7 +202,14 @@ def _draft_rotation(session: Session, card: MemberCard, out: Path, *, force: boo
 
 def _node_passphrases(session: Session, home: Home, file: Path | None) -> CliPassphraseSource:
     assert isinstance(session.passphrases, CliPassphraseSource), "a command can ask for a new passphrase"
-    return CliPassphraseSource(file) if file else find_stored_passphrase(home) or session.passphrases
+    own = node_passphrases(home, CliPassphraseSource(file))
+    return own if own.file else session.passphrases
+
+
+def token_of(home: Home) -> TokenUri | None:
+    """Return the token that has a node's signing keys; None if they are in its file, or that is lost."""
+    keys = load_key_file(home.key_file).token_keys.values() if home.key_file.exists() else ()
+    return next((key.uri for key in keys), None)
 
 
 def _describe_new_keys(home: Home, name: str, fresh: KeyFile, told: CommandResult) -> CommandResult:
@@ -195,19 +217,22 @@ def _describe_new_keys(home: Home, name: str, fresh: KeyFile, told: CommandResul
     runs = running_pid(home) is not None
     fields = {"name": name, "home": str(home.path), **told.fields, **keys, "restart": runs}
     place = format_home_option(home.path)
+    in_token = [f"its {kind} key is in {key.uri.describe_token()}" for kind, key in fresh.token_keys.items()]
     after = f"Restart the node: {format_restart_command(home)}" if runs else f"caretrace start {place}"
     return (
         CommandResult(fields, format_fields(fields.items()))
-        .with_sentence(f"The node of {name} has new keys.")
+        .with_sentence(f"The node of {name} has new keys.", *in_token)
         .followed_by(f"\n\n{after}")
     )
 
 
-def _fresh_keys(home: Home, name: str, kinds: Sequence[str], passphrases: CliPassphraseSource) -> KeyFile:
+def _fresh_keys(
+    home: Home, name: str, kinds: Sequence[str], passphrases: CliPassphraseSource, token: TokenUri | None
+) -> KeyFile:
     """Return the keys to appoint: those of an interrupted command, or new ones."""
     if home.next_key_file.exists():
         return load_key_file(home.next_key_file)
-    made = new_secrets("node")
+    made = new_node_keys(token, kinds)
     try:
         old = load_key_file(home.key_file)
     except KeyFileMissingError:
@@ -217,11 +242,10 @@ def _fresh_keys(home: Home, name: str, kinds: Sequence[str], passphrases: CliPas
         with run_as_home_owner(home.path):
             return create_key_file(home.next_key_file, "node", made, passphrase)
     (secrets,), passphrase = passphrases.open_together([old], f"the node {name}")
-    wanted = {kind: made[kind] if kind in kinds else secret for kind, secret in secrets.items()}
     with run_as_home_owner(home.path):
         if "encryption" in kinds:
             _retire_encryption_key(home, old, secrets["encryption"], passphrase)
-        return create_key_file(home.next_key_file, "node", wanted, passphrase)
+        return create_key_file(home.next_key_file, "node", {**secrets, **old.token_keys, **made}, passphrase)
 
 
 def _retire_encryption_key(home: Home, keys: KeyFile, secret: bytes, passphrase: bytes | None) -> None:
@@ -238,7 +262,7 @@ def prepare_keys_after_restore(home: Home, name: str, passphrases: CliPassphrase
         (secrets,), passphrase = passphrases.open_together([pending], f"the node {name}")
         _retire_encryption_key(home, pending, secrets["encryption"], passphrase)
         home.next_key_file.unlink()
-    write_card_with_keys(home, _fresh_keys(home, name, _KINDS, passphrases), home.next_card_file)
+    write_card_with_keys(home, _fresh_keys(home, name, _KINDS, passphrases, token_of(home)), home.next_card_file)
     return home.next_card_file
 
 

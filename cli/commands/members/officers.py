@@ -133,7 +133,7 @@ def sign_multisig_file(
             _confirm_signing(file)
         if organisation_passphrase_file:
             passphrases = CliPassphraseSource(organisation_passphrase_file)
-        file = file.signed_with(passphrases.open(key.file, key.name)["organisation"])
+        file = file.signed_with(passphrases.open_organisation_key(key))
         file.write(path, is_new=False)
     elif key.did not in file.signed:
         detail = f"{key.name} is not one of the keys that sign {path}"

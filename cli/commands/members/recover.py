@@ -390,7 +390,7 @@ def sign_quorum_recovery(
         click.echo(format_for_stderr(warning), err=True)
     if not yes:
         _confirm(file)
-    seed = passphrases.open(key.file, key.name)["organisation"]
+    seed = passphrases.open_organisation_key(key)
     # A member that gets new keys counts as lost. If its node answers all the same, that must stop voting too.
     is_lost = node_is_gone or any(keys.name == name for keys in file.reopening.keys)
     in_flight = []

@@ -75,7 +75,7 @@ from caretrace.protocol.members import (
     VoteOn,
     proposed_upgrade,
 )
-from caretrace.protocol.signatures import SignatureError, public_key_of, verify_signature
+from caretrace.protocol.signatures import SignatureError, SigningKey, public_key_of, verify_signature
 from caretrace.protocol.transaction import (
     BODY,
     LASTING_S,
@@ -156,7 +156,7 @@ class MultisigFile:
         ready = (body for body in self.bodies if not self._lacking(body))
         return {body: [self.bodies[body][key] for key in BODY.decode(body).signers] for body in ready}
 
-    def signed_with(self, seed: bytes) -> "MultisigFile":
+    def signed_with(self, seed: SigningKey) -> "MultisigFile":
         """Return the file with this key's signature on every body that names it."""
         key = public_key_of(seed)
         named = (body for body in self.bodies if key in self._lacking(body))
@@ -357,7 +357,9 @@ def _format_right_change(
 organisation_passphrase_option = click.option(
     "--organisation-passphrase-file", metavar="FILE", type=FILE, help="File with the passphrase of --key."
 )
-key_option = click.option("--key", "key_file", metavar="FILE", type=FILE, help="Your organisation's or officer's key.")
+key_option = click.option(
+    "--key", "key_file", metavar="FILE", type=FILE, help="Your organisation's or officer's key, or its URI."
+)
 out_option = click.option("--out", metavar="FILE", type=FILE, help="Write the transaction for the officers to sign.")
 
 
@@ -467,8 +469,7 @@ def submit_member_transaction(
     proposal = _proposal_transaction(session, payload.proposal) if signer.out and isinstance(payload, VoteOn) else None
     file = MultisigFile({body: {} for body in bodies}, proposal)
     if signer.key:
-        opened = (signer.passphrases or session.passphrases).open(signer.key.file, signer.key.name)
-        file = file.signed_with(opened["organisation"])
+        file = file.signed_with((signer.passphrases or session.passphrases).open_organisation_key(signer.key))
     if signer.out:
         file.write(signer.out, is_new=True)
         return describe_multisig_file(file, signer.out)

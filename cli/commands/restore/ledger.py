@@ -17,7 +17,7 @@ from cli.commands.members.key_rotation import prepare_keys_after_restore
 from cli.home import format_home_option, running_pid
 from cli.passphrases import CliPassphraseSource
 from cli.progress import Progress
-from cli.service import find_stored_passphrase
+from cli.service import node_passphrases
 from node.hospital.backup.backups import find_restored_set
 from node.hospital.backup.ledger.keys import load_archive_keys
 from node.hospital.backup.ledger.segments import ARCHIVE_FOLDER
@@ -117,12 +117,10 @@ def rebuild_home_ledger(
     data = home.resolve(config.data)
     genesis = load_genesis(home)
     node_key = load_key_file(home.key_file).public["node"]
-    if not passphrases.file:
-        passphrases = find_stored_passphrase(home) or passphrases
     card = None
     # The keys come first: nobody waits for hours to type a passphrase.
     if has_keys_of_backup(home):
-        card = prepare_keys_after_restore(home, config.name, passphrases)
+        card = prepare_keys_after_restore(home, config.name, node_passphrases(home, passphrases))
     archive = backups.folder / ARCHIVE_FOLDER
     keys = [*identities, *load_archive_keys(home)]
     with Progress("rebuilt", "blocks") as progress:
@@ -131,7 +129,7 @@ def rebuild_home_ledger(
         # A home that has lost only its ledger may have voted above the archive's last block.
         with open_ledger_and_vote_log(data, genesis, node_key) as opened:
             if opened.vote_log is None:
-                card = prepare_keys_after_restore(home, config.name, passphrases)
+                card = prepare_keys_after_restore(home, config.name, node_passphrases(home, passphrases))
     return rebuilt, card
 
 

@@ -151,12 +151,14 @@ def recover_restored_node(
         # Ask before the copy starts, because it would take the original's connections.
         if address := find_running_node_with_same_key(config, bytes.fromhex(progress.node_key)):
             warn_or_refuse_on_risks([rekey_while_running_risk(config.name, f"it answers at {address}")], force=force)
+        for token_key in load_key_file(home.key_file).token_keys.values():
+            token_key.check()
         _say("The node fetches the ledger from the other members.")
         with _running(home, node_passphrase, _CaseWatch(home, node_passphrase), must_be_alone=not force):
             _say("The organisation appoints new keys.")
             secrets = {"--node-passphrase-file": node_passphrase, "--organisation-passphrase-file": key_passphrase}
             try:
-                _run(home, ("members", "rekey", "--key", str(key.resolve()), *["--force"] * force), secrets)
+                _run(home, ("members", "rekey", f"--key={key}", *["--force"] * force), secrets)
             except CareTraceError as error:
                 if error.code != "member.keys_too_soon":
                     raise

@@ -34,7 +34,7 @@ from cli.passphrases import CliPassphraseSource
 from cli.preflight import force_option
 from cli.progress import Progress
 from cli.prompts import print_status
-from cli.service import find_stored_passphrase
+from cli.service import node_passphrases
 from cli.session import resolve_home
 from node.hospital.access_log.restore_time import write_restore_time
 from node.hospital.backup.backups import RestoredHome, describe_missing_rows, describe_unrecovered_rows, restore_file
@@ -302,7 +302,7 @@ def _recover(
         restored = _restore_home(backups, name, identities, home)
         begun = recovery.create_restore_progress(home, name, restored.blobs, restored.missing | restored.missing_files)
     member = load_config(home, os.environ).name
-    of_node = of_node if of_node.file else find_stored_passphrase(home) or of_node
+    of_node = node_passphrases(home, of_node)
     own = recovery.ask_key_passphrase([home.key_file, *home.retired_key_files], f"the node {member}", of_node)
     fetched, lost, not_voting, no_backup = recovery.recover_restored_node(
         home, begun, own, cold, cold_passphrase, force=force

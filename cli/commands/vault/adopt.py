@@ -13,6 +13,7 @@ from cli.home import run_as_home_owner
 from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase_option
 from cli.passphrases import CliPassphraseSource
 from cli.progress import Progress
+from cli.service import node_passphrases
 from cli.session import resolve_home
 from node.hospital.backup.backups import adopt_predecessor_backup as adopt_set
 from node.hospital.backup.encryption import load_backup_key
@@ -58,7 +59,7 @@ def take_over_member_backup(
     chosen = name or backups.newest()
     identities = load_backup_key(key_file, lambda: passphrases.of(key_file.name))
     own_keys = [load_key_file(place.key_file)]
-    _, own_passphrase = CliPassphraseSource(own, "--node-passphrase-file").open_together(
+    _, own_passphrase = node_passphrases(place, CliPassphraseSource(own, "--node-passphrase-file")).open_together(
         own_keys, f"the node {config.name}"
     )
     # Only root may read the passphrase of a service, so read it before the command acts as the home's owner.

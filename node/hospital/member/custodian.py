@@ -11,6 +11,7 @@ from caretrace.protocol.block import Outcome
 from caretrace.protocol.codec import DecodeError, Uint, Value
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.refusals import REFUSALS, explain
+from caretrace.protocol.signatures import SigningKey
 from caretrace.protocol.transaction import (
     encode_body,
     encode_envelope,
@@ -28,7 +29,7 @@ NONCE_BYTES = 16
 
 @dataclass(frozen=True, slots=True)
 class Custodian:
-    """A member's name, its network, and its service and encryption keys (32 bytes each).
+    """A member's name, its network, and its service and encryption keys.
 
     ``encryption_secrets`` has the secret of ``encryption_key`` first. The secrets of replaced keys follow, because data
     that was encrypted to them is not re-encrypted.
@@ -38,7 +39,7 @@ class Custodian:
     chain_id: bytes
     service_key: bytes
     encryption_key: bytes
-    service_seed: bytes = field(repr=False)
+    service_seed: SigningKey = field(repr=False)
     encryption_secrets: tuple[bytes, ...] = field(repr=False)
 
     def sign(self, not_after_s: int, method: str, arguments: Value) -> tuple[bytes, bytes]:

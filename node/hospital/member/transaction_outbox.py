@@ -19,7 +19,7 @@ from typing_extensions import override
 from caretrace.keys.private_file import sync_folder, write_private
 from caretrace.protocol.codec import DecodeError, Value, encode
 from caretrace.protocol.declaring import DECLARED
-from caretrace.protocol.signatures import public_key_of
+from caretrace.protocol.signatures import SigningKey, public_key_of
 from caretrace.protocol.transaction import (
     LASTING_S,
     Transaction,
@@ -51,7 +51,7 @@ class TransactionOutbox(Worker[Path]):
     # A ledger that is behind may lack the block with the transaction.
     needs_current_ledger = True
 
-    def __init__(self, context: MemberContext, folder: Path, seed_for: Callable[[bytes], bytes | None]) -> None:
+    def __init__(self, context: MemberContext, folder: Path, seed_for: Callable[[bytes], SigningKey | None]) -> None:
         """Use a folder, which is created when needed.
 
         ``seed_for`` returns the seed that now signs for a public key, and may block.
@@ -61,7 +61,7 @@ class TransactionOutbox(Worker[Path]):
         self._seed_for = seed_for
         self._changing = trio.Lock()
 
-    async def submit(self, payload: Value, seed: bytes) -> Transaction | TransactionRejection:
+    async def submit(self, payload: Value, seed: SigningKey) -> Transaction | TransactionRejection:
         """Sign, store and submit a payload. If the same payload is still pending, submit its transaction again."""
         path = self._path(payload, public_key_of(seed))
         try:
@@ -85,7 +85,7 @@ class TransactionOutbox(Worker[Path]):
     def _path(self, payload: Value, signer: bytes) -> Path:
         return self._folder / sha256(encode((DECLARED[type(payload)].name, signer, payload))).hexdigest()
 
-    async def _submit_first(self, path: Path, payload: Value, seed: bytes) -> Transaction | TransactionRejection:
+    async def _submit_first(self, path: Path, payload: Value, seed: SigningKey) -> Transaction | TransactionRejection:
         async with self._changing:
             signed = self._read(path)
             was_pending = signed is not None and not self._context.ledger.contains(signed.id)
@@ -151,12 +151,12 @@ class TransactionOutbox(Worker[Path]):
     def _has_expired(self, signed: Transaction) -> bool:
         return signed.body.not_after_s < self._context.now_s()
 
-    async def _sign(self, path: Path, payload: Value, seed: bytes) -> Transaction:
+    async def _sign(self, path: Path, payload: Value, seed: SigningKey) -> Transaction:
         signed = self._signed(payload, seed)
         await in_thread(self._write, {path: signed})
         return signed
 
-    def _signed(self, payload: Value, seed: bytes) -> Transaction:
+    def _signed(self, payload: Value, seed: SigningKey) -> Transaction:
         until_s = self._context.now_s() + (LASTING_S if is_lasting(payload) else LIFETIME_S)
         signers = [public_key_of(seed)]
         payer = payer_for(self._context.custodian, signers, self._context.state)

@@ -124,7 +124,9 @@ class StaffRoleAuthoriser:
             may_open_emergency=login.role in EMERGENCY_ROLES,
             may_vouch=has_vouches and login.role in EMERGENCY_ROLES,
             logged_in_s=login.logged_in_s,
-            draft_key=hmac.digest(custodian.service_seed, f"CARETRACE/draft/1 {person}".encode(), "sha256").hex(),
+            draft_key=hmac.digest(
+                custodian.encryption_secrets[0], f"CARETRACE/draft/1 {person}".encode(), "sha256"
+            ).hex(),
         )
 
     async def authorise_signature(

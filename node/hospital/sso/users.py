@@ -44,7 +44,7 @@ from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value, en
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.people import EnrolWithKeeper
 from caretrace.protocol.refusals import explain, refusal_of
-from caretrace.protocol.signatures import public_key_of
+from caretrace.protocol.signatures import SigningKey, public_key_of
 from caretrace.protocol.transaction import Transaction, encode_body, encode_envelope, sign_body, transaction_id
 from node.hospital.access_log.login_journal import (
     JOURNAL,
@@ -274,7 +274,7 @@ class UserTransactionSender:
         self._services = services
         self.outbox = ReadConfirmationBatcher(services.context, folder, keys.signing_seed)
 
-    async def commit(self, payload: Value, seeds: Sequence[bytes]) -> Outcome:
+    async def commit(self, payload: Value, seeds: Sequence[SigningKey]) -> Outcome:
         """Submit a payload and return its outcome, which may be a refusal.
 
         Raises:
@@ -289,7 +289,7 @@ class UserTransactionSender:
         return await self.wait(SentTransaction(signed.id, signed.body.not_after_s, signed.envelope), hint=_OWED)
 
     async def send(
-        self, payload: Value, seeds: Sequence[bytes], announce: Callable[[bytes], Awaitable[None]] | None = None
+        self, payload: Value, seeds: Sequence[SigningKey], announce: Callable[[bytes], Awaitable[None]] | None = None
     ) -> SentTransaction:
         """Sign a payload with all of ``seeds`` and submit it. The member pays.
 

@@ -25,7 +25,7 @@ import math
 import time
 from collections import OrderedDict, defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Container, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from hashlib import sha256
@@ -46,6 +46,7 @@ from libp2p.tools.anyio_service import background_trio_service
 from libp2p.utils import read_varint_prefixed_bytes_limited
 from typing_extensions import override
 
+from caretrace.protocol.signatures import SignerUnavailableError, SigningKey
 from node.ledger.network.channels import MessageChannel, TrafficCounters, encode_message
 from node.ledger.network.dialler import Dialler
 from node.ledger.network.link import LinkContext, PeerLink
@@ -97,7 +98,7 @@ class PeerNetwork:
     def __init__(
         self,
         name: str,
-        node_seed: bytes,
+        node_seed: SigningKey,
         listen: Sequence[str],
         peers: Sequence[Peer],
         *,
@@ -109,7 +110,7 @@ class PeerNetwork:
 
         Args:
             name: the member's own name.
-            node_seed: 32 bytes; the node key is made from it.
+            node_seed: the node key.
             listen: multiaddrs to listen on; port 0 takes any free port.
             peers: the other members.
             limits: limits that replace the defaults.
@@ -224,7 +225,8 @@ class PeerNetwork:
         assert len(data) <= self._limits.gossip_size_bytes_max, f"{len(data)} bytes are too large for gossip"
         self.traffic.messages_out += 1
         self.traffic.bytes_out += len(data)
-        await self._gossip.publish(topic, data)
+        with suppress(SignerUnavailableError):  # The node's status reports that.
+            await self._gossip.publish(topic, data)
 
     @property
     def sent_bytes(self) -> int:

@@ -14,7 +14,8 @@ import libp2p
 import libp2p.utils.connection_shutdown
 import trio
 from libp2p.abc import INetStream, ISecureConn
-from libp2p.crypto.ed25519 import Ed25519PublicKey, create_new_key_pair
+from libp2p.crypto.ed25519 import Ed25519PublicKey
+from libp2p.crypto.keys import KeyPair, KeyType, PrivateKey
 from libp2p.crypto.x25519 import create_new_key_pair as create_noise_key_pair
 from libp2p.custom_types import TProtocol
 from libp2p.host.basic_host import BasicHost
@@ -44,6 +45,7 @@ from multiaddr import Multiaddr
 from typing_extensions import override
 
 from caretrace.answers.status import REFUSED, WRONG_IDENTITY
+from caretrace.protocol.signatures import SignerUnavailableError, SigningKey, public_key_of, sign
 from node.ledger.network.peers import PeerFaultError
 from node.ledger.network.tcp import ConnectError, TcpStream
 from node.ledger.network.yamux import YAMUX_PROTOCOL, Muxer, MuxerStream
@@ -84,6 +86,36 @@ def quiet_library_logs() -> None:
     setattr(swarm_connection, "logging", logging.getLogger("libp2p.network.connection"))  # noqa: B010 - a module
 
 
+class _NodeKey(PrivateKey):
+    """The node key as the library uses it: to sign handshakes and gossip. It may be in a hardware token."""
+
+    def __init__(self, key: SigningKey) -> None:
+        self._key = key
+        self.is_required = False
+
+    @override
+    def sign(self, data: bytes) -> bytes:
+        try:
+            return sign(self._key, data)
+        except SignerUnavailableError:
+            if self.is_required:
+                raise
+            # A new host signs its record. A node whose token is down makes no connection, and later a new host.
+            return b""
+
+    @override
+    def get_public_key(self) -> Ed25519PublicKey:
+        return Ed25519PublicKey.from_bytes(public_key_of(self._key))
+
+    @override
+    def get_type(self) -> KeyType:
+        return KeyType.Ed25519
+
+    @override
+    def to_bytes(self) -> bytes:
+        raise TypeError("the node key is never exported")
+
+
 class _DiscreetHost(BasicHost):
     """Announces no addresses, which gossip otherwise does in every message; the ledger has the members' addresses."""
 
@@ -96,9 +128,10 @@ class _DiscreetHost(BasicHost):
 class Libp2pTransport:
     """This node's libp2p host. It identifies peers by libp2p id; the layers above use member names."""
 
-    def __init__(self, node_seed: bytes, handshake_s_max: float) -> None:
-        """Take the node's Ed25519 seed of 32 bytes; nothing is opened yet."""
-        keys = create_new_key_pair(node_seed)
+    def __init__(self, node_seed: SigningKey, handshake_s_max: float) -> None:
+        """Take the node key; nothing is opened yet."""
+        node_key = _NodeKey(node_seed)
+        keys = KeyPair(node_key, node_key.get_public_key())
         self.peer_id = ID.from_pubkey(keys.public_key)
         self.on_fault: Callable[[ID, str], None] = lambda _peer_id, _reason: None
         """Called when a peer sends something that the library cannot read, or that a handler rejects."""
@@ -127,6 +160,7 @@ class Libp2pTransport:
             ),
         )
         self.host = _DiscreetHost(network=self._swarm, disable_identify_address_discovery=True)
+        node_key.is_required = True
         # Identify and ping tell strangers which program this is, and let a peer write into our address book.
         self.host.multiselect.handlers.clear()
         self._swarm.notifees.clear()

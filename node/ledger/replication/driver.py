@@ -20,7 +20,14 @@ from caretrace.protocol.block import BLOCK_BYTES_MAX, Certificate, Header, Valid
 from caretrace.protocol.codec import DecodeError, encode
 from caretrace.protocol.epochs import Epochs, ReopenedLink
 from caretrace.protocol.genesis import Genesis
-from caretrace.protocol.signatures import SignatureError, public_key_of, sign, verify_signature
+from caretrace.protocol.signatures import (
+    SignatureError,
+    SignerUnavailableError,
+    SigningKey,
+    public_key_of,
+    sign,
+    verify_signature,
+)
 from caretrace.protocol.transaction import Transaction, decode_transaction, envelope_leaf
 from consensus import engine
 from consensus.engine import (
@@ -465,7 +472,7 @@ class InFlightBlockProcessor:
 EngineMaker = Callable[[Epochs], Engine]
 
 
-def engine_maker(name: str, genesis: Genesis, node_seed: bytes, sealed_epoch: int | None = None) -> EngineMaker:
+def engine_maker(name: str, genesis: Genesis, node_seed: SigningKey, sealed_epoch: int | None = None) -> EngineMaker:
     """Return a function that creates a member's engine for the newest epoch. ``node_seed`` is its secret voting key.
 
     In ``sealed_epoch``, the engine does not vote, because its organisation ends this epoch by a reopening.
@@ -492,8 +499,8 @@ def engine_maker(name: str, genesis: Genesis, node_seed: bytes, sealed_epoch: in
 class NodeSigner:
     """This member's voting key, and the public keys of the others."""
 
-    def __init__(self, node_seed: bytes, validators: ValidatorSet) -> None:
-        """Sign with the 32-byte seed of this member's node key."""
+    def __init__(self, node_seed: SigningKey, validators: ValidatorSet) -> None:
+        """Sign with this member's node key."""
         self._seed = node_seed
         self._keys = [validator.node_key for validator in validators.validators]
 
@@ -643,6 +650,7 @@ class ConsensusDriver:
         self._outside_from_ms: int | None = None
         # Why the engine of this epoch has stopped voting; None if it has not. Operators see the text.
         self.halted: str | None = None
+        self._has_signer = True
         self._effect_handlers = self._handlers_by_effect()
         self._new_hello_nonce: Callable[[], bytes] = bytes
         self._listeners: ConsensusCallbacks  # Set by ``listen``.
@@ -684,9 +692,7 @@ class ConsensusDriver:
 
     def _start_engine(self) -> None:
         self._outside_from_ms = _now_ms()
-        self._carry_out(
-            self.engine.start(_now_ms(), self._stored_votes.on_disk(self._chain.head), self._new_hello_nonce())
-        )
+        self._run_engine(self.engine.start, self._stored_votes.on_disk(self._chain.head), self._new_hello_nonce())
 
     def _begin_epoch(self) -> None:
         """Start the next epoch's engine, and drop everything that the previous one still wanted."""
@@ -698,6 +704,11 @@ class ConsensusDriver:
         self._stored_votes.end_epoch(self._chain.head.header.height)
         log.info("epoch %d begins above height %d", self._chain.ledger.validators.epoch, self._chain.head.header.height)
         self._start_engine()
+
+    @property
+    def may_vote(self) -> bool:
+        """Whether the engine runs, and knows its earlier votes."""
+        return self._has_signer and self.engine.may_vote
 
     @property
     def stalled_s(self) -> int:
@@ -793,10 +804,20 @@ class ConsensusDriver:
                 self._step(drafted)
 
     def _step(self, event: Event) -> None:
-        self._carry_out(self.engine.step(_now_ms(), event))
+        self._run_engine(self.engine.step, event)
 
-    def _carry_out(self, effects: tuple[engine.Effect, ...]) -> None:
+    def _run_engine(self, step: Callable[..., tuple[engine.Effect, ...]], *inputs: object) -> None:
+        """Let the engine take a step, and carry out its effects.
+
+        A step that cannot sign is like a crash of the engine: none of it is stored or sent, and no step follows until
+        the node restarts. Meanwhile it fetches the committed blocks.
+        """
         running = self.engine
+        try:
+            effects = step(_now_ms(), *inputs) if self._has_signer else ()
+        except SignerUnavailableError:
+            self._has_signer = False
+            return
         for effect in effects:
             self._effect_handlers[type(effect)](effect)
             if self.engine is not running:

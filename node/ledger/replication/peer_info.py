@@ -30,7 +30,7 @@ import trio
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value, encode
 from caretrace.protocol.members import NodeAddress, SignedAddress, decode_addresses, encode_addresses, sign_address
-from caretrace.protocol.signatures import public_key_of
+from caretrace.protocol.signatures import SigningKey, public_key_of
 from node.ledger.clock import NodeClock
 from node.ledger.network.peers import (
     Peer,
@@ -260,7 +260,7 @@ class AddressBook:
     def __init__(
         self,
         name: str,
-        node_seed: bytes,
+        node_seed: SigningKey,
         chain_id: bytes,
         file: Path,
         members: Callable[[], Sequence[Peer]],

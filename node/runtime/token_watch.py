@@ -1,0 +1,111 @@
+"""Keeps a node running while the hardware token with its signing keys fails.
+
+The first failure makes the token *down*. From then on each signature fails at once, and only ``TokenWatch`` asks the
+token. Meanwhile the node follows the ledger over the connections that it has, and its work waits as for a vault that
+does not answer. Once the token signs again, the node restarts within its process: its consensus engine was cut off in
+the middle of a step, and continues from the vote log.
+
+A refused PIN is not tried again until its file changes, also not by the next process.
+"""
+
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import TypeVar
+
+import trio
+
+from caretrace.keys.hardware_token import TokenError, TokenKey
+from caretrace.protocol.signatures import SignerUnavailableError, SigningKey
+from node.hospital.member.threads import in_thread
+from node.hospital.vault.errors import VaultUnreachableError
+
+T = TypeVar("T")
+CHECK_EVERY_S = 2.0
+
+
+class TokenDownError(SignerUnavailableError, VaultUnreachableError):
+    """The node cannot sign now. Callers and other members see this, so only the node's status has the cause."""
+
+    code = "token.unavailable"
+
+    def __init__(self) -> None:
+        super().__init__("this node's hardware token does not sign now")
+
+
+@dataclass(frozen=True, slots=True)
+class _WatchedKey:
+    public: bytes
+    sign: Callable[[bytes], bytes]
+
+
+class TokenWatch:
+    """Watches the keys that a node has in a token. It does nothing for keys from a file.
+
+    Attributes:
+        problem: why the token is down; empty if it is not.
+    """
+
+    def __init__(self, refusal_file: Path) -> None:
+        """``refusal_file`` records which version of the PIN's file the token has refused."""
+        self.problem = ""
+        self._keys: list[TokenKey] = []
+        self._lock = threading.Lock()
+        self._refusal_file = refusal_file
+        self._refused = refusal_file.read_text(errors="replace") if refusal_file.exists() else ""
+
+    def watch(self, key: SigningKey) -> SigningKey:
+        """Check a key once, and return what the node signs with in its place."""
+        if not isinstance(key, TokenKey):
+            return key
+        self._keys.append(key)
+        self._check()
+        return _WatchedKey(key.public, partial(self._sign, key))
+
+    async def run(self, on_return: Callable[[str], None]) -> None:
+        """Check the token until it has been down, and signs again."""
+        while self._keys:
+            await trio.sleep(CHECK_EVERY_S)
+            if await in_thread(self._check, reads_only=True) and self.problem:
+                on_return("the hardware token signs again")
+                return
+
+    def _check(self) -> bool:
+        with self._lock, suppress(TokenDownError):
+            for key in self._keys:
+                self._use(key, key.check)
+            return True
+        return False
+
+    def _sign(self, key: TokenKey, message: bytes) -> bytes:
+        # Consensus must not wait for the lock while a check tries to reach the token.
+        if not self.problem:
+            with self._lock:
+                if not self.problem:
+                    return self._use(key, partial(key.sign, message))
+        raise TokenDownError
+
+    def _use(self, key: TokenKey, work: Callable[[], T]) -> T:
+        pin_version = _version_of(key.uri.pin_file)
+        if self._refused and pin_version == self._refused:
+            self.problem = f"{key.uri.describe_token()} has refused the PIN in {key.uri.pin_file}: correct that file"
+            raise TokenDownError
+        try:
+            return work()
+        except TokenError as error:
+            self.problem = str(error)
+            if error.code == "token.wrong_pin":
+                self._refused = pin_version
+                with suppress(OSError):  # The disk may be full. This process remembers it all the same.
+                    self._refusal_file.write_text(pin_version)
+            raise TokenDownError from None
+
+
+def _version_of(file: Path | None) -> str:
+    """Return a text that changes whenever a file is written, and says nothing about its content."""
+    with suppress(OSError):
+        return str(file.stat().st_mtime_ns) if file else ""
+    return ""

@@ -1,0 +1,64 @@
+"""What a node does with a hardware token that fails."""
+
+import os
+
+import pytest
+
+from caretrace.keys.hardware_token import TokenUri
+from caretrace.keys.keyfile import new_node_keys
+from caretrace.protocol.signatures import sign, verify_signature
+from node.runtime import token_watch
+from node.runtime.token_watch import TokenDownError, TokenWatch
+from tests.support.softhsm import PIN, hsm  # noqa: F401
+
+
+@pytest.fixture
+def key(hsm, monkeypatch):
+    monkeypatch.setattr(token_watch, "CHECK_EVERY_S", 0)
+    return new_node_keys(TokenUri.parse(hsm.uri()), ["node"])["node"]
+
+
+async def restarts_of(watch):
+    reasons = []
+    await watch.run(reasons.append)
+    return reasons
+
+
+async def test_keys_from_a_file_are_left_alone(tmp_path):
+    watch = TokenWatch(tmp_path / "refused")
+
+    assert watch.watch(bytes(32)) == bytes(32)
+    assert await restarts_of(watch) == []
+
+
+async def test_after_one_failure_nothing_is_signed_until_the_node_restarts(hsm, key, tmp_path):
+    watch = TokenWatch(tmp_path / "refused")
+    watched = watch.watch(key)
+    verify_signature(key.public, b"vote", sign(watched, b"vote"))
+
+    with hsm.removed(), pytest.raises(TokenDownError):
+        sign(watched, b"vote")
+
+    with pytest.raises(TokenDownError):
+        sign(watched, b"vote")
+    assert watch.problem.startswith("the token north ")
+    assert await restarts_of(watch) == ["the hardware token signs again"]
+
+
+async def test_a_wrong_pin_is_tried_once_even_across_starts_and_again_when_its_file_changes(hsm, key, tmp_path):
+    with hsm.removed():
+        TokenWatch(tmp_path / "refused").watch(key)  # This ends the login.
+    hsm.pin_file.write_text("blue-heron")
+    os.utime(hsm.pin_file, (1, 1))
+    first = TokenWatch(tmp_path / "refused")
+    first.watch(key)
+    assert hsm.has_seen_wrong_pin()
+
+    second = TokenWatch(tmp_path / "refused")
+    for watch in (first, second):
+        watch.watch(key)
+        assert f"refused the PIN in {hsm.pin_file}" in watch.problem
+    assert not hsm.has_seen_wrong_pin()
+
+    hsm.pin_file.write_text(PIN)
+    assert await restarts_of(second) == ["the hardware token signs again"]
