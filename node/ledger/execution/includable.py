@@ -52,7 +52,6 @@ from caretrace.protocol.transaction import (
     decode_transaction,
     derived_id,
 )
-from caretrace.protocol.versions import FORM
 from node.ledger.contracts.consent import check_delegate_respects_exclusions, check_excludes_no_other_guardian
 from node.ledger.contracts.entries import ACCESSES, MEMBERS, MemberEntry, Patient, former_hospitals
 from node.ledger.contracts.protocol import header_stops_older_releases, header_version, version_at, version_in_force
@@ -153,13 +152,6 @@ def check_method_in_protocol_version(transaction: Transaction, state: StateReade
     since = transaction.method.since
     if since and since > version_in_force(state):
         raise AdmissionError("tx.method_unknown", "method", f"this method requires protocol version {since} or later")
-    # Its refusal would be in the patient's trail, which release 0.5.0 could then no longer verify.
-    if (
-        since > FORM
-        and (speaker := load_key_owner(state, transaction.body.signers[0]))
-        and isinstance(speaker[1], Patient)
-    ):
-        raise AdmissionError("tx.method_unknown", "method", "patients cannot submit this transaction")
 
 
 def check_payer(transaction: Transaction, state: StateReader) -> None:

@@ -58,7 +58,7 @@ def test_one_stop_ends_all_consents_and_the_proved_trail_has_each(network):
     stopped = ask(network, "consent revoke --patient pia --to ben")
 
     assert (set(stopped["consents"]), len(set(stopped["transactions"])), in_force(network)) == (granted, 1, [])
-    lines = ask(network, "audit patient pia --prove")["lines"]
+    lines = ask(network, "audit patient pia --prove")["entries"]
     assert [each["action"] for each in lines[-3:]] == ["stop-sharing", "revoke", "revoke"]
     assert {each["consent"] for each in lines[-2:]} == granted
 

@@ -17,7 +17,7 @@ import { numberOf } from './desk_rules.js';
 /**
  * @typedef {import('./desk_rules.js').Person & { member: string }} Entry
  * @typedef {{ task: string, kind: string, first: Entry, second: Entry | null, agrees: string[], differs: string[], records: string[],
- *   decisions: string[], code?: string, source?: string, outdated?: boolean, unassigned?: { record: string, category: string, time: string }[] }} Task
+ *   decisions: string[], code?: string, source?: string, until?: string, outdated?: boolean, unassigned?: { record: string, category: string, time: string }[] }} Task
  */
 
 const WORKLIST = `${FILES}/worklist`;
@@ -98,7 +98,7 @@ function taskCard(here, task, tasks, decide) {
   const rivals = tasks.filter(({ kind, first, second }) => kind === 'match' && first.patient === task.first.patient && second?.member === task.second?.member);
   const place = rivals.indexOf(task) + 1;
   return html`<article class="card stack" data-kind=${task.kind}>
-    <p>${words(`worklist.kind.${task.kind}`)}</p>
+    <p>${words(`worklist.kind.${task.kind}`, { day: task.until && time(task.until) })}</p>
     ${task.source ? html`<p>${words('worklist.source', { source: task.source })}</p>` : omitted}
     ${place && rivals.length > 1 ? html`<p>${words('worklist.rivals', { place, total: rivals.length, hospital: here.names.hospital(task.second?.member) })}</p>` : omitted}
     ${task.second || task.first.number ? sideBySide(here, task, [task.first, ...task.second ? [task.second] : []]) : html`<p class="ids">${task.first.patient}</p>`}

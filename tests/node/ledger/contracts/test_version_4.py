@@ -25,7 +25,6 @@ SCOPES = ("read", "consent", "care-team")
 
 
 def test_versions_4_and_5_add_only_calls_that_enter_no_trail_of_a_patient() -> None:
-    # tests/node/ledger/contracts/test_study_exports_contract.py shows it for studies. A proposal names no patient.
     newer = {name for name, method in METHODS.items() if FORM < method.since <= 5}
 
     assert newer == {"network.propose/3", "study.admit", "study.register/2"}

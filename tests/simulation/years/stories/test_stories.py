@@ -425,6 +425,17 @@ def test_neither_a_guardian_nor_an_undone_merge_gets_in_a_physicians_way(events:
 
 
 @pytest.mark.slow
+def test_a_relatives_consent_ends_with_his_delegation_and_a_consent_works_after_a_stop(monkeypatch) -> None:
+    monkeypatch.setattr(Scene, "maybe", lambda _, remark: remark in ("through the relative", "by stopping east"))
+    events = "get_key delegate grant revoke grant end_delegation grant"
+
+    report = short_story(events)
+
+    assert (len(report.steps), report.breaches) == (7, {}), str(report)
+    assert sum("consent grant" in each and "--as paul" in each for each in report.trace) == 2
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("draw", [1, 2], ids=["the entry stays in the duplicate", "the EHR moves the entry"])
 def test_a_duplicate_that_is_emptied_after_a_closure_brings_back_nothing_erased_and_can_be_erased(draw: int) -> None:
     events = ("get_key", "identify_trauma_patient", "close_file", "work_off_tasks", "close_file")
