@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from caretrace.answers.emergency import Emergency, EmergencyPage, LinkedFiles
+from caretrace.client.access_limits import GENETICS_CLOSED
 from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.http import from_hex
 from caretrace.client.lookup import current_members, fetch_person
@@ -25,7 +26,7 @@ from caretrace.client.wallet import Key
 from caretrace.client.writing import PreparedTransaction, await_receipt, keeping_undecided_emergency
 from caretrace.keys.did import encode_did
 from caretrace.operations.emergency import EMERGENCIES, LINKED_FILES
-from caretrace.protocol.codes import EMERGENCY_CATEGORIES
+from caretrace.protocol.codes import GENETICS_IN_EMERGENCIES_SINCE, emergency_categories
 from caretrace.protocol.emergency import (
     NUMBER_DIGITS,
     WORDS_READERS_MAX,
@@ -79,7 +80,7 @@ def _fetch_open_emergency(
 ) -> Emergency | None:
     query = {"practitioner": encode_did(practitioner), "open": "true"}
     # The ledger's time does not advance while nobody writes to it.
-    wanted = set(categories or EMERGENCY_CATEGORIES)
+    wanted = set(categories or emergency_categories(session.status.protocol.version))
     now = rfc3339_from_ms(int(time.time() * 1000))
     for emergency in session.node.get(EMERGENCIES.path(), EmergencyPage, **query).cases:
         is_live = emergency.permits and now < min(emergency.until, emergency.review_by)
@@ -161,13 +162,9 @@ def parse_emergency_categories(codes: Iterable[str]) -> tuple[str, ...]:
     """Return the categories that codes mean.
 
     Raises:
-        CareTraceError: one is unknown, or emergencies do not give access to it.
+        CareTraceError: one is unknown.
     """
-    named = tuple(map(parse_category, codes))
-    if genetic := set(named) - set(EMERGENCY_CATEGORIES):
-        detail = f"emergencies do not give access to {', '.join(sorted(genetic))}"
-        raise CareTraceError("emergency.category", detail, field="categories", hint="ask the patient, or a delegate")
-    return named
+    return tuple(map(parse_category, codes))
 
 
 def prepare_emergency(
@@ -178,14 +175,19 @@ def prepare_emergency(
     The justification (``justification``) is encrypted to the patient and the informed members.
 
     Raises:
-        CareTraceError: the justification is missing or too long.
+        CareTraceError: the justification is missing or too long, or emergencies do not yet cover a category.
     """
+    if closed := set(categories) - set(emergency_categories(session.status.protocol.version)):
+        detail = f"emergencies do not give access to {', '.join(sorted(closed))} before protocol version 9"
+        raise CareTraceError("emergency.category", detail, field="categories", hint="ask the patient, or a delegate")
     if not justification and session.status.protocol.version >= 1:
         # The ledger would refuse it too, but some seconds later.
         refusal = REFUSALS["emergency.words_missing"]
         raise CareTraceError("emergency.words_missing", refusal.words, field="words", hint=refusal.hint)
     encrypted = _encrypt_justification(session, key.did, patient, justification) if justification else ()
-    return PreparedTransaction(key, OpenEmergency(patient, reason, categories, encrypted), emergency_from_receipt)
+    notes = (GENETICS_CLOSED,) if session.status.protocol.version < GENETICS_IN_EMERGENCIES_SINCE else ()
+    call = OpenEmergency(patient, reason, categories, encrypted)
+    return PreparedTransaction(key, call, emergency_from_receipt, notes=notes)
 
 
 @contextmanager

@@ -53,6 +53,8 @@ _QUESTIONS = {
     "allergies and the listed records sent again.",
     "silent_stay": "The EHR has sent nothing about this stay for weeks. Unless you confirm it, the ward loses access.",
     "lost_mrn": "A restore may have lost this patient's MRN. If they have one, enter it: caretrace patient name",
+    "guardian_consents": "A guardianship is over, and the guardian's consents end at the time below. Tell the patient "
+    "to sign them again, or renew the guardianship. This task ends with them.",
     "matched": "Clinicians read both charts as one.",
     "separated": "Your desk has marked these as different people.",
     "closed_visit": "Clinicians cannot read for this patient's pre-admission, or for a stay without news.",
@@ -157,6 +159,7 @@ def _format_task(task: WorklistTask, chart: str, all_tasks: list[WorklistTask]) 
     lists = {"agrees": task.agrees, "differs": task.differs, "records": task.records}
     lines += [f"{name}: {', '.join(values)}" for name, values in lists.items() if values]
     lines += [f"code: {task.code}"] if task.code else []
+    lines += [f"until: {task.until}"] if task.until else []
     lines += [f"{each.record}  {each.time}  {each.category}" for each in task.unassigned or ()]
     if task.source:
         lines.append(f"source: {printable(task.source)}")

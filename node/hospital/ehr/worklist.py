@@ -61,6 +61,7 @@ from node.hospital.records.store.doubts import SCAN, DoubtStore
 from node.ledger.contracts.entries import CUSTODIANS, is_member_or_successor
 from node.ledger.contracts.record_state import require_record
 from node.ledger.contracts.signers import is_unclaimed_patient
+from node.ledger.views.guardian_grants import find_ending_guardian_grants
 from node.ledger.views.rendering import format_time_ms
 
 TASKS_SHOWN = 100
@@ -81,6 +82,7 @@ _URGENCY = (
     "unclear_opt_out",
     "stale_opt_out",
     "lost_mrn",
+    "guardian_consents",
     "unmerge",
     "not_moved",
     "account",
@@ -111,6 +113,7 @@ class _Task:
     records: tuple[str, ...] = ()
     code: str = ""
     source: str = ""
+    until: str = ""
     unassigned: tuple[bytes, ...] = ()
     is_outdated: bool = False
     actions: Mapping[Decision, Callable[[], Awaitable[object]]]
@@ -192,6 +195,7 @@ class IdentityReviewWorklist:
                     decisions=[*task.actions],
                     code=task.code or UNSET,
                     source=task.source or UNSET,
+                    until=task.until or UNSET,
                     unassigned=[*map(self._show_record, task.unassigned)] or UNSET,
                     outdated=task.is_outdated or UNSET,
                 )
@@ -242,6 +246,7 @@ class IdentityReviewWorklist:
                 *(self._unmerge_task(*each) for each in unmerged),
             ]
             tasks += map(self._lost_mrn_task, self._store.registrar.lost_mrns.patients())
+            tasks += self._guardian_tasks()
             tasks += map(self._silent_stay_task, self._index.treatments.silent_stays.copy())
             tasks += (self._message_task(each) for each in mismatches if not self._store.is_held(each.chart))
             tasks += (self._letter_task(*each) for each in letters.items())
@@ -534,6 +539,13 @@ class IdentityReviewWorklist:
             await in_thread(self._store.registrar.lost_mrns.dismiss, patient)
 
         return _Task(kind="lost_mrn", first=self._entry_of(patient), actions={"done": dismiss})
+
+    def _guardian_tasks(self) -> Iterator[_Task]:
+        context = self._context
+        for patient, end_s in find_ending_guardian_grants(context.ledger, context.member, context.now_s()):
+            yield _Task(
+                kind="guardian_consents", first=self._entry_of(patient), until=format_time_ms(end_s * 1000), actions={}
+            )
 
     def _entry_of(self, chart: bytes) -> mpi.MpiEntry:
         if mrns := self._store.mrns_of(chart):

@@ -19,6 +19,9 @@ const EXPIRED = 'tx.expired';
 const DROPPED = 409; // The status for a call that was pending, and that no block will hold.
 // The calls that count twice if they are signed twice, and the first letter of the id that they make.
 const MAKES = { 'consent.grant': LETTERS.consent, 'consent.exclude': LETTERS.exclusion };
+// From this protocol version on, these calls have a second form, which names the newest block that their signer knew.
+const STOPS_SINCE = 9;
+const WITH_HEIGHT = ['consent.grant', 'consent.answer'];
 const GONE = 'call.gone';
 const ASKED = 'call.asked';
 /** Whether `finish` has stopped because somebody has given the call up, or must be asked about it. */
@@ -37,7 +40,7 @@ export function signedCall(me, network, method, args, lifetimeS = isLasting(meth
 async function signedWith(me, network, method, args, nonce, untilS) {
   const isOfMember = me.kind === 'staff';
   const signer = isOfMember ? unhex((await get(me, '/v1/status')).service_key) : me.signingPublic;
-  const body = bodyOf(network, { nonce, untilS, payer: me.member, signers: [signer], method, args });
+  const body = bodyOf(network, { nonce, untilS, payer: me.member, signers: [signer], method: 'known_height' in args ? `${method}/2` : method, args });
   return { ...await (isOfMember ? sponsored(me, body, []) : sealed(body, [await signedBody(me, body)])), untilS };
 }
 
@@ -154,7 +157,8 @@ export function refusal(done) {
 /** The method and the arguments of a signed call, and its first signer. */
 export function callOf({ envelope }) {
   const { method, arguments: values, signers: [signer] } = byName('Body', unpack(unpack(envelope)[0]));
-  return { method, args: byName(method, values), signer };
+  const [plain] = method.split('/');
+  return { method: WITH_HEIGHT.includes(plain) ? plain : method, args: byName(method, values), signer };
 }
 
 /** Whether a call is signed again when it has expired. An emergency is not: its clinician may have left. */
@@ -164,7 +168,9 @@ export function isSignedAgain(entry) {
 }
 
 /** What two calls have in common if somebody has pressed the same buttons. A grant ends some days after that. */
-function gist(method, args, signedS) {
+function gist(method, given, signedS) {
+  const args = { ...given };
+  delete args.known_height;
   // Its words are encrypted anew each time. An expired emergency must not take the place of a new one.
   if (method === 'access.emergency') return `${hex(args.patient)} ${nowS() < signedS + LIFETIME_S}`;
   if (method !== 'consent.grant') return hex(pack(inOrder(method, args)));
@@ -173,8 +179,20 @@ function gist(method, args, signedS) {
   return `${hex(pack(inOrder(method, endless)))} ${end && Math.round((end - signedS) / 3600)}`;
 }
 
+let newestStatus = null;
+
+/** The node's newest block if the network has stops; else null. Without a connection, the last answer counts. */
+export async function knownHeight(me) {
+  const asked = ask(me, 'GET', '/v1/status', { triesMax: 1 }).then(async (answer) => { newestStatus = await answer.json(); });
+  await Promise.race([asked.catch(() => null), pause(LATE_S)]);
+  return newestStatus?.protocol?.version >= STOPS_SINCE ? newestStatus.height : null;
+}
+
 /** Do one thing on the ledger, and return its proof. Without a connection, this waits for one. */
-export async function commit(me, network, method, args) {
+export async function commit(me, network, method, given) {
+  // A grant keeps its height when it is signed again. So it never commits after a stop that its signer did not know.
+  const height = WITH_HEIGHT.includes(method) ? await knownHeight(me) : null;
+  const args = height === null ? given : { ...given, known_height: height };
   const signedS = nowS();
   const earlier = left(me);
   // After "ben leaves" and "ben joins", another "ben leaves" is a new call.

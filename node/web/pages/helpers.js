@@ -9,6 +9,8 @@ import { may } from './acting.js';
 import { codeField } from './codes.js';
 import { naming } from './naming.js';
 import { exclude } from './private.js';
+import { peopleOf } from './provisions.js';
+import { grantedBy, keepable, leftByGuardians, revokeEach } from './sharing/delegated.js';
 import { TOPICS } from './topics.js';
 import { choice, doing, h, lead, nothing, say, several, summary, sure } from './view.js';
 
@@ -20,20 +22,32 @@ export async function show(here) {
   const { me, names } = here;
   const { delegates, member } = await get(me, `/v1/people/${me.did}`);
   const covered = await coverage(here, member);
-  await names.look(delegates.map(({ delegate }) => delegate));
+  // She must be able to end a delegation also while this fails.
+  const rules = await new Account(here).allRules().catch(() => []);
+  await names.look([...delegates.map(({ delegate }) => delegate), ...rules.flatMap((rule) => (rule.delegate ? peopleOf(rule.provision) : []))]);
   return [
     h('h1', {}, words('page.helpers')), lead(words('helpers.lead')),
-    h('div', { class: 'stack' }, delegates.length ? delegates.map((each) => card(here, each, covered)) : nothing(words('helpers.none')),
+    keepable(here, 'delegated.left', leftByGuardians(rules, delegates)),
+    h('div', { class: 'stack' }, delegates.length ? delegates.map((each) => card(here, each, covered, rules)) : nothing(words('helpers.none')),
       summary(words('helpers.add'), adding(here, covered))),
   ];
 }
 
-export async function endDelegation(here, { delegate, attested_by: attestedBy }) {
+/** What a delegate has shared, and what becomes of it if the patient ends the delegation. */
+export const sharedBy = (here, { delegate, attested_by: attestedBy }, rules) =>
+  keepable(here, attestedBy?.length ? 'delegated.ofGuardian' : 'delegated.end', grantedBy(rules, delegate));
+
+/** The ledger ends only the consents from protocol version 9 on, so revoke the older ones. A guardian's stay. */
+export async function endDelegation(here, { delegate, attested_by: attestedBy }, shown) {
   const { me, network } = here;
+  const older = (rules) => (attestedBy?.length ? [] : grantedBy(rules, delegate).filter((rule) => !rule.signed_period));
   say(words('app.signing'));
-  await commit(me, network, 'identity.end_delegation', { patient: parseDid(me.did), delegate: parseDid(delegate) });
+  const ending = commit(me, network, 'identity.end_delegation', { patient: parseDid(me.did), delegate: parseDid(delegate) });
+  await Promise.all([ending, revokeEach(here, older(shown))]);
+  // The delegate can grant no more, so this list is complete.
+  await revokeEach(here, older(await new Account(here).allRules()));
   await here.show();
-  say(attestedBy?.length ? `${words('helpers.ended')} ${words('helpers.onlyHere')}` : words('helpers.ended'));
+  say(attestedBy?.length ? `${words('helpers.endedGuardian')} ${words('helpers.onlyHere')}` : words('helpers.ended'));
 }
 
 /** Says which hospitals' records a delegation covers. */
@@ -45,14 +59,15 @@ async function coverage(here, member) {
   return words(others.size ? 'helpers.coversNot' : 'helpers.covers', { hospital: names.hospital(member), others: names.hospitals([...others]) });
 }
 
-function card(here, each, covered) {
+function card(here, each, covered, rules) {
   const { names } = here;
-  const end = doing(() => endDelegation(here, each));
+  const end = doing(() => endDelegation(here, each, rules));
   return h('article', { class: 'card stack', 'data-delegate': each.delegate },
     h('div', { class: 'tight' }, h('p', {}, wordsWith('helpers.acts', { who: h('strong', {}, names.person(each.delegate).name) })),
       h('p', { class: 'soft' }, may(each.scopes.map((scope) => words(`scope.${scope}`)), each.until)),
       !each.attested_by.length && h('p', { class: 'soft' }, covered),
       each.attested_by.length > 0 && h('p', { class: 'soft' }, words('helpers.guardian', { hospitals: names.hospitals(each.attested_by) }))),
+    sharedBy(here, each, rules),
     sure(`end-${each.delegate.slice(-6)}`, words('allowed.takeBack'), words('helpers.endAsk', { who: names.person(each.delegate).name }), words('allowed.sure'), end),
     each.scopes.includes('read') && summary(words('helpers.hide'), hiding(here, each.delegate)),
     names.isUnnamed(each.delegate) && naming(here, each.delegate));

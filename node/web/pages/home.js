@@ -12,6 +12,7 @@ import { loadWeek } from './activity/week.js';
 import { WEEK_MS } from './checked.js';
 import { iconBadge, linkRow, rowList } from './rows.js';
 import { AccessList, loadResearch } from './sharing/access_list.js';
+import { leftByGuardians } from './sharing/delegated.js';
 import { nameOf } from './sharing/recipients.js';
 import { html, omitted, render } from './template.js';
 import { doing, h, icon, troubleWords } from './view.js';
@@ -47,7 +48,9 @@ export async function show(here) {
     newRecords(here, account).catch(failed), offers('allowed') ? readerNames(here, account).catch(failed) : null, newsOf(here, status),
     names.hasPatient(patient) || names.lookPatients([patient]).catch(() => null), // Without a name, the page has its title.
   ]);
-  const tasks = [...patient === me.did ? ownTasks(about) : [], ...requests, ...forOthers];
+  // If the consents do not load, the row about who has access says so.
+  const rules = patient === me.did && offers('allowed') ? await account.then((loaded) => loaded.allRules()).catch(() => []) : [];
+  const tasks = [...patient === me.did ? ownTasks(about, rules) : [], ...requests, ...forOthers];
   return html`
     <div class="page-head"><h1>${names.patientName(patient) || (patient === me.did && me.name) || words('home.title')}</h1></div>
     <div class="home">
@@ -160,10 +163,14 @@ const task = (id, href, text, isAlarm = false) => html`
 
 // `moved` are the people with a consent who have changed hospital. `shared_hospital`: all whom she chose to recover her
 // key are at one hospital now, and the ledger needs two.
-/** @param {any} person what the node says about the signed-in patient */
-const ownTasks = ({ recovery, moved_practitioners: moved = [] }) => [
+/**
+ * @param {any} person what the node says about the signed-in patient
+ * @param {any[]} rules her consents and exclusions
+ */
+const ownTasks = ({ recovery, delegates = [], moved_practitioners: moved = [] }, rules) => [
   // Attack: those whom the patient chose take the key over, and the patient never opens the page that says so.
   recovery?.under_way.length > 0 && task('new-key', '#recovery', html`<strong>${words('recovery.pending')}.</strong> ${words('seen.newKey')}`, true),
+  leftByGuardians(rules, delegates).length > 0 && task('guardian-left', '#helpers', words('home.guardianLeft')),
   moved.length > 0 && task('moved-away', '#allowed', words('seen.moved')),
   recovery?.shared_hospital && task('one-hospital', '#recovery', words('seen.oneHospital')),
 ].filter(Boolean);

@@ -140,6 +140,7 @@ async function recordsOf(here, patient, isFromEhr) {
   return [
     heading(),
     others && otherFiles(here, others, cases),
+    emergency && file.overview.scope?.includes('genetics') === false && h('p', { id: 'no-genetics' }, words('patient.noGenetics')),
     !emergency && file.overview.scope && await scopeLine(here, patient, file.overview.scope),
     ...records,
   ];

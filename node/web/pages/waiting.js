@@ -10,7 +10,7 @@ import { fromSigned, named, peopleOf, span, terms, whose } from './provisions.js
 import { doing, h, say } from './view.js';
 
 const KINDS = {
-  revoke: 'waiting.takeBack', end_exclusion: 'waiting.lift', answer: 'waiting.answer', change_care_team: 'waiting.team',
+  revoke: 'waiting.takeBack', stop: 'waiting.takeBack', end_exclusion: 'waiting.lift', answer: 'waiting.answer', change_care_team: 'waiting.team',
   delegate: 'waiting.helper', end_delegation: 'waiting.noHelper', set_recovery: 'waiting.recovery',
   object_to_recovery: 'waiting.objection', emergency: 'waiting.emergency', review: 'waiting.verdict', take_back: 'waiting.copy',
 };

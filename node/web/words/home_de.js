@@ -4,6 +4,7 @@ export default {
   'home.tasks': 'Braucht Ihre Antwort',
   'home.asks': { one: '{who} möchte Ihre Akte lesen.', other: '{count} Anfragen warten auf Ihre Antwort. Die neueste ist von {who}.' },
   'home.asksFor': { one: '{count} Anfrage zu {who} wartet auf Ihre Antwort.', other: '{count} Anfragen zu {who} warten auf Ihre Antwort.' },
+  'home.guardianLeft': 'Die Freigaben Ihrer früheren gesetzlichen Vertretung enden bald. Wählen Sie, was bleiben soll.',
   'home.noRequests': 'Ihre Anfragen konnten nicht geladen werden. Sehen Sie unter „Freigaben“ nach.',
   'home.noFamily': 'Anfragen zu Personen, die Sie vertreten, konnten nicht geladen werden.',
   'home.looked': { one: '{count} Person hat diese Woche zugegriffen', other: '{count} Personen haben diese Woche zugegriffen' },

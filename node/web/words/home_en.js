@@ -4,6 +4,7 @@ export default {
   'home.tasks': 'Needs your answer',
   'home.asks': { one: '{who} asks to read your records.', other: '{count} requests wait for your answer. The newest is from {who}.' },
   'home.asksFor': { one: '{count} request about {who} waits for your answer.', other: '{count} requests about {who} wait for your answer.' },
+  'home.guardianLeft': 'What your former guardian has shared ends soon. Choose what to keep.',
   'home.noRequests': 'Your requests could not be loaded. Look under Sharing.',
   'home.noFamily': 'Requests about people for whom you act could not be loaded.',
   'home.looked': { one: '{count} person looked this week', other: '{count} people looked this week' },

@@ -8,12 +8,12 @@
 // she has seen. When the node is confirmed to be up to date, `stopListed` ends those that the page did not know.
 import { Account, isSameProvision, toSign } from '../../js/account.js';
 import { LETTERS, parseDid, rawId } from '../../js/bytes.js';
-import { commit, finish, grant, provision as provisionOf, revoke } from '../../js/ledger.js';
+import { commit, finish, grant, knownHeight, provision as provisionOf, revoke } from '../../js/ledger.js';
 import { restrict } from '../../js/restrictions.js';
 import { isStanding } from '../names.js';
 import { extendNewConsent } from '../own_charts.js';
 import { pendingGrants } from './pending_grants.js';
-import { recipientsOf } from './recipients.js';
+import { EVERYBODY, kindOf, recipientsOf } from './recipients.js';
 
 /** @typedef {import('../../js/account.js').Rule} Rule */
 /** @typedef {import('./access_list.js').AccessList} AccessList */
@@ -39,6 +39,20 @@ export const exclude = ({ me, network, patient }, denied) => commit(me, network,
 });
 
 /**
+ * The recipient of a stop as the ledger names it.
+ * @param {string} recipient
+ */
+function named(recipient) {
+  const kind = kindOf(recipient);
+  if (kind === 'hospital') return { recipient: null, member: recipient };
+  return { recipient: kind === 'person' ? parseDid(recipient) : rawId(kind === 'team' ? LETTERS.team : LETTERS.study, recipient), member: null };
+}
+
+/** @type {(here: any, chart: string, recipient: string) => Promise<unknown>} Also refuses the grants that are on their way. */
+const stop = ({ me, network }, chart, recipient) =>
+  commit(me, network, 'consent.stop', { ...named(recipient), patient: chart === me.did ? null : parseDid(chart) });
+
+/**
  * End all consents to a recipient, in all charts. Return whether the node has confirmed that it knows them all.
  * @param {any} here
  * @param {AccessList} shown
@@ -47,7 +61,9 @@ export const exclude = ({ me, network, patient }, denied) => commit(me, network,
 export function stopSharing(here, shown, recipient) {
   // This also ends a consent that names others too: the page has told her who else loses access (consents.js).
   async function stopShown() {
-    await revokeAll(here, shown.consentsTo(recipient).flatMap(withCopies));
+    const hasStops = recipient !== EVERYBODY && await knownHeight(here.me) !== null;
+    if (hasStops) await Promise.all(shown.account.charts.map((chart) => stop(here, chart, recipient)));
+    else await revokeAll(here, shown.consentsTo(recipient).flatMap(withCopies));
     // A grant can be revoked only once it has committed. So wait for those in the outbox, and `stopListed` ends them.
     // One that fails either gives no access, or stays pending in the list. One that `isGivenUp` is no longer sent.
     const pending = pendingGrants(here.me, shown.account.charts).filter(({ recipients, isGivenUp }) => !isGivenUp && recipients.includes(recipient));

@@ -1,6 +1,6 @@
 // The opened row of somebody who reads as the patient's proxy or guardian.
 import { day, words } from '../../words/words.js';
-import { endDelegation, hiding } from '../helpers.js';
+import { endDelegation, hiding, sharedBy } from '../helpers.js';
 import { factList, smallPrint } from '../rows.js';
 import { h, summary } from '../view.js';
 import { consequence } from './consequence.js';
@@ -45,5 +45,6 @@ export function delegatePart(here, list, did) {
       [words('about.until'), entry ? day(entry.until) : words('proxy.askThere')],
     ]),
     mayEnd && summary(words('helpers.hide'), hiding(here, did)),
-    mayEnd && consequence('stop', [words('then.stopProxy')], () => endDelegation(here, entry)));
+    mayEnd && sharedBy(here, entry, list.ownRules),
+    mayEnd && consequence('stop', [words('then.stopProxy')], () => endDelegation(here, entry, list.ownRules)));
 }
