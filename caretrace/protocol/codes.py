@@ -445,6 +445,10 @@ ORDINARY_MARK = _RECORD + bytes(FAMILY_BYTES) + b"\0\1"
 """Replaces a record's marks at a holder that reads only ordinary levels, such as ``N``. It is never on the ledger."""
 SPARES_ORDINARY = _RULE + ORDINARY_MARK[len(_RECORD) :]
 """A denial names no ordinary level. This covers ``ORDINARY_MARK``."""
+TOLD_MARK = _RECORD + bytes(FAMILY_BYTES) + b"\0\2"
+"""Replaces a record's marks at a holder that was told the topics of another chart. It is never on the ledger."""
+TELLS_TOPIC = _RULE + TOLD_MARK[len(_RECORD) :]
+"""The hospitals of the patient's verified charts may learn an exclusion's labels. This covers ``TOLD_MARK``."""
 
 
 def record_mark(family: bytes, number: int) -> bytes:

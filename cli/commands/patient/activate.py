@@ -18,9 +18,9 @@ from cli.layout import printable
 from cli.options import hospital_name, patient_signer_option, with_signing_session
 from cli.writing import confirm_cosigning
 
-_CLOSES_ALL_TOPICS = (
-    "if you keep one topic private, all sensitive records of that chart are closed, also the diagnoses and medicines "
-    "of other topics; in emergencies too, if you choose that. Activating the chart does not change this"
+_TELLS_TOPIC = (
+    "that hospital learns which topics you keep private, so that it hides only those. "
+    "If you exclude it by name, it closes all sensitive records instead"
 )
 
 
@@ -52,7 +52,7 @@ def activate_chart(
     if chart is None:
         if extends and code is None:
             raise usage_error(f"you have not activated a chart at {member}", "give the hospital's --code too")
-        session.feedback.note(_CLOSES_ALL_TOPICS)
+        session.feedback.note(_TELLS_TOPIC)
         result, _ = call_operation(session, ACTIVATE_CHART.at(did=account), ChartToActivate(member, code))
         chart = _find_activated(session, account, result.member)
     if chart is None:

@@ -60,6 +60,7 @@ from node.hospital.ehr.identity.mrn_moves import MrnMoveService
 from node.hospital.ehr.identity.named_matches import NamedMatchExchange
 from node.hospital.ehr.identity.partner_mrns import PartnerMrnResolver
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
+from node.hospital.ehr.identity.person_notices import PersonNoticeExchange
 from node.hospital.ehr.identity.undecided_choices import UndecidedChoiceWorker
 from node.hospital.ehr.progress import (
     EXPORT_FAILED,
@@ -144,6 +145,10 @@ class EhrConnector:
             context, config, data_keys, entries, treatments, chart_matcher, patient_erasure
         )
         self.named_matches = NamedMatchExchange(context, data_keys, self.discovery, treatments)
+        self.notices = notices = PersonNoticeExchange(context, data_keys, entries)
+        entries.on_death = notices.enqueue_from_thread
+        treatments.on_restricted = notices.enqueue
+        self.discovery.on_link_changed.append(notices.enqueue)
         self.index = index = MasterPatientIndex(
             context, entries, relations, restrictions, treatments, self.discovery, progress.histories
         )
@@ -165,7 +170,7 @@ class EhrConnector:
         self.coverage = SyncGapReporter(context, settings, ehr, pulls, progress, self.first, self.files, inventories)
         self.upkeep = AdtCleanupWorker(context, progress, index, () if settings.fhir else (EXPORT_FAILED,))
         self._copying: list[Worker[bytes]] = [self.first, self.files, self.refreshes] if settings.fhir else []
-        self.workers: list[Worker[Any]] = [treatments, *self._copying, *([self.upkeep] if system else ())]
+        self.workers: list[Worker[Any]] = [treatments, notices, *self._copying, *([self.upkeep] if system else ())]
         self.workers += [self.coverage.rereads, pulls.opt_outs] if settings.fhir else []
         self.workers += [UndecidedChoiceWorker(context, entries)] if system else []
         self.exports = BulkImporter(ehr, system, data_keys, mrn_index, registrar, intake, pulls, merges, inventories)
@@ -236,6 +241,7 @@ class EhrConnector:
             self.partner_mrns,
             self.matches,
             self.named_matches,
+            self.notices,
             self.activations,
             DiscoveryResponder(context, config, index, self.discovery, search, directory),
         )

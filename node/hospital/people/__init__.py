@@ -17,6 +17,7 @@
 | ``partial_refusals`` | stores the refusals in the EHR that the desk must read |
 | ``linked_charts`` | stores a person's other charts, which ``possible_matches`` and ``links`` find |
 | ``person`` | derives from them which charts are one person's |
+| ``received_notices`` | stores the opt-outs, deaths and hidden topics of other hospitals' matched charts |
 | ``duplicates`` | finds one person under several MRNs of this hospital |
 | ``emergency_links`` | finds linked charts during a break-glass access |
 | ``patient_erasure`` | erases a patient's identifying data, and again after a restore or a merger |

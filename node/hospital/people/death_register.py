@@ -18,6 +18,7 @@ from node.hospital.people.mpi import MrnState
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.mrn_states import MRN_STATES
 from node.hospital.people.person import person_of
+from node.hospital.people.received_notices import ReceivedNoticeStore
 from node.hospital.vault.data_keys import DataKeyStore
 
 
@@ -33,6 +34,12 @@ class DeathRegister:
         self._cached_reads = data_keys.store.cached_reads
         self._mrn_index = mrn_index
         self._names = names
+        self.received = ReceivedNoticeStore(context, data_keys)
+
+    def stops_hand_over(self, chart: bytes) -> bool:
+        """Tell whether a chart's patient has died, as far as this hospital or that of a verified match knows."""
+        notices = self.received.about(person_of(self._relations, self._context.state, chart))
+        return any(each.has_died for each in notices) or self.death_of(chart) is not None
 
     def death_of(self, patient: bytes | str) -> str | None:
         """Return the day of a person's death: empty if it is unknown, and None if no source states a death."""

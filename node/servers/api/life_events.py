@@ -55,7 +55,7 @@ def life_event_refusal_code(
         # The waiting period protects only a patient who can object.
         return "" if index.store.deaths.death_of(payload.patient) is None else "recovery.patient_died"
     elif isinstance(payload, FinishRecovery) and is_unclaimed_patient(state, payload.patient):
-        return "" if index.store.deaths.death_of(payload.patient) is None else "claim.patient_died"
+        return "claim.patient_died" if index.store.deaths.stops_hand_over(payload.patient) else ""
     elif patient := _find_overruled_patient(transaction, state):
         return "delegation.patient_alive" if index.store.deaths.death_of(patient) is None else ""
     return ""

@@ -40,9 +40,9 @@ CHANGING_METHODS = {
 # The same for the registration desk's tasks, by their kind, if the desk decides ``end``.
 CHANGING_TASKS = {
     **dict.fromkeys(("opt_out", "stale_opt_out", "unclear_opt_out", "merged_opt_out"), "withdraw-objection"),
-    "unknown_choice": "withdraw-objection",
+    **dict.fromkeys(("unknown_choice", "opted_out_elsewhere"), "withdraw-objection"),
     "merged_protection": "end-protection",
-    "death": "end-death",
+    **dict.fromkeys(("death", "died_elsewhere"), "end-death"),
 }
 
 PER_CALLER_MAX = 120

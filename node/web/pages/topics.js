@@ -25,6 +25,15 @@ export const TOPICS = [
   topic('genetics', [], [], ['genetics']),
 ];
 
+// `TELLS_TOPIC` of caretrace/protocol/codes.py, in hexadecimal.
+const TELLS_TOPIC = '43542f666f7200000000000000000002';
+
+/**
+ * Whether an exclusion names a topic that her other hospitals may not learn. They then hide all sensitive topics.
+ * @param {any} exclusion
+ */
+export const isUntold = ({ provision }) => provision.tags.length > 0 && !provision.tags.includes(TELLS_TOPIC);
+
 /** @type {(some: string[], all: string[]) => boolean} */
 const within = (some, all) => some.every((each) => all.includes(each));
 

@@ -235,7 +235,7 @@ def test_who_excludes_something_is_told_what_that_leaves_open(network: Operated)
 
     assert "--emergency" in network.run(*exclude, "--category", "genetics").stderr
     before, _, after = network.run(*exclude, "--sensitivity", "HIV", "--emergency").stderr.splitlines()
-    assert before.endswith("sensitive records, also the diagnoses and medicines of other topics, in emergencies too")
+    assert "learns the topic" in before
     assert "labelled HIV" in after
     (sentence,) = network.run(*exclude, "--category", "genetics", "--emergency").stderr.splitlines()
     assert sentence.startswith("nobody may read")

@@ -6,6 +6,7 @@
 | ``discovery`` | matches charts between hospitals, by ``discovery_messages`` |
 | ``undecided_choices`` | holds the new matches of a patient who may have opted out |
 | ``named_matches`` | tells the hospitals of a patient's charts of each other's charts |
+| ``person_notices`` | tells the hospitals of her verified charts of an opt-out, a death and hidden topics |
 | ``partners`` | checks the setting that names the hospitals to ask |
 | ``consenting`` | remembers other hospitals' patients who have given this one a consent |
 | ``matched_charts`` | tells readers of a chart's matches |

@@ -229,7 +229,7 @@ class ChartActivationService:
         )
 
     async def _has_died(self, chart: bytes) -> bool:
-        return await in_thread(self._index.store.deaths.death_of, chart, reads_only=True) is not None
+        return await in_thread(self._index.store.deaths.stops_hand_over, chart, reads_only=True)
 
     def _order_letter(self, chart: bytes, account: bytes) -> Outcome:
         now_ms = self._context.wall_ms()

@@ -25,7 +25,7 @@ the row expects none. It is adopted, and lasts until it expires or the discharge
 
 import heapq
 import logging
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from weakref import WeakValueDictionary
 
 import trio
@@ -95,6 +95,7 @@ class TreatmentWorker(PersistentPatientWorker):
         self.limits = TreatmentLimits(settings.treatment_days * DAY_S, settings.follow_up_days * DAY_S)
         self.situations = situations
         self.silent_stays = set[bytes]()
+        self.on_restricted: Callable[[bytes], None] = lambda _chart: None
         self._rows = situations.rows
         self._due_s = dict[bytes, int]()
         self._must_load = True
@@ -122,7 +123,9 @@ class TreatmentWorker(PersistentPatientWorker):
         for mrn in mrns:
             known = await in_thread(index.names.by_mrn, mrn)
             chart = await in_thread(find_chart_by_mrns, index.mrn_index, [index.own_mrn(mrn) or mrn])
-            self.enqueue(*filter(None, (chart, known.did if known else None)))
+            for each in filter(None, (chart, known.did if known else None)):
+                self.enqueue(each)
+                self.on_restricted(each)
 
     # --- By hand ------------------------------------------------------------------------------------------------------
 

@@ -23,6 +23,7 @@ from caretrace.protocol.codes import (
     KEYS_MAX,
     PLACEHOLDERS,
     SPARES_ORDINARY,
+    TELLS_TOPIC,
     covers,
     is_rule_mark,
     labels_meant,
@@ -152,7 +153,9 @@ class LabelPlaceholderResolver:
         elif len(tags) < room and version_in_force(self._state):
             if draft.effect == "deny":
                 # A wider denial also widens the permits inside it. Only at the root of an exclusion is this harmless.
-                tags += self._for_denial(labels, members, room, may_widen=is_exclusion or not inner)
+                tells = (TELLS_TOPIC,) if is_exclusion and len(tags) + PADDED_TAGS < room else ()
+                tags += self._for_denial(labels, members, room - len(tells), may_widen=is_exclusion or not inner)
+                tags += tells
             else:
                 tags += self._under(self._order, labels, room - len(labels))
         return replace(draft, tags=tags, provisions=inner)

@@ -10,10 +10,19 @@ from typing import Literal, NamedTuple
 import trio
 from msgspec.structs import replace
 
+from caretrace.protocol.codes import TELLS_TOPIC
 from caretrace.protocol.consent import Provision
 from caretrace.protocol.declaring import StateReader
 from node.ledger.contracts.access_decisions import applicable_consents
-from node.ledger.contracts.entries import CONSENTS, CUSTODIANS, PEOPLE, RECORDS, Patient, is_member_or_successor
+from node.ledger.contracts.entries import (
+    CONSENTS,
+    CUSTODIANS,
+    PEOPLE,
+    RECORDS,
+    ConsentEntry,
+    Patient,
+    is_member_or_successor,
+)
 from node.ledger.contracts.policy import PolicyRequest, first_unmatched_criterion
 from node.ledger.contracts.record_state import load_holders
 from node.ledger.contracts.signers import DELEGATES, active_members_or_successors, may_act_for_patient
@@ -37,19 +46,41 @@ class RecordOrRuleTags(NamedTuple):
     tags: frozenset[bytes]
 
 
-async def find_label_rules(state: StateReader, patient: bytes, time_s: int) -> AsyncGenerator[Provision]:
-    """Yield a patient's consents and exclusions that name labels and have not ended, or still bind treatments."""
+def _rules_in_force(state: StateReader, patient: bytes, time_s: int) -> Iterator[Provision | None]:
+    """Yield each rule, or None if it has ended; and then the exceptions that still bind treatments."""
+    for _, rule in _all_rules(state, patient):
+        end_s = rule.provision.period.end
+        yield rule.provision if rule.ended_ms is None and (end_s is None or time_s <= end_s) else None
+    yield from (denial.provision for denial in find_standing_denials(state, patient))
+
+
+def _all_rules(state: StateReader, patient: bytes) -> Iterator[tuple[bytes, ConsentEntry]]:
     person = PEOPLE.get(state, patient)
     newest = person.newest_consent if isinstance(person, Patient) else None
-    for number, (_, rule) in enumerate(walk_linked_list(newest, partial(CONSENTS.get, state), CHAIN_LENGTH_MAX)):
-        end_s = rule.provision.period.end
-        if rule.ended_ms is None and (end_s is None or time_s <= end_s) and any(_tags_in(rule.provision)):
-            yield rule.provision
+    return walk_linked_list(newest, partial(CONSENTS.get, state), CHAIN_LENGTH_MAX)
+
+
+def label_rules(state: StateReader, patient: bytes, time_s: int) -> list[Provision]:
+    """Do what ``find_label_rules`` does, in a thread."""
+    return [rule for rule in _rules_in_force(state, patient, time_s) if rule and any(_tags_in(rule))]
+
+
+async def find_label_rules(state: StateReader, patient: bytes, time_s: int) -> AsyncGenerator[Provision]:
+    """Yield a patient's consents and exclusions that name labels and have not ended, or still bind treatments."""
+    for number, rule in enumerate(_rules_in_force(state, patient, time_s)):
+        if rule and any(_tags_in(rule)):
+            yield rule
         if number % _PER_TURN == 0:
             await trio.lowlevel.checkpoint()
-    for denial in find_standing_denials(state, patient):
-        if any(_tags_in(denial.provision)):
-            yield denial.provision
+
+
+def exclusions_that_tell_topics(state: StateReader, patient: bytes) -> dict[bytes, tuple[bytes, ...]]:
+    """Return the tags of each exclusion that nobody has ended, and whose labels her other hospitals may learn."""
+    return {
+        exclusion: rule.provision.tags
+        for exclusion, rule in _all_rules(state, patient)
+        if rule.ended_ms is None and TELLS_TOPIC in rule.provision.tags
+    }
 
 
 async def find_labelled_rules_and_records(

@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from msgspec.structs import replace
 
-from caretrace.protocol.codes import HIDDEN_MARK
+from caretrace.protocol.codes import HIDDEN_MARK, TOLD_MARK
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.treatment import BY_CLAIM
@@ -83,6 +83,7 @@ class RecordReleasePolicy:
         is_sensitive: it has a label that a private topic may mean. Only set if there are ``related_charts``.
         is_in_doubt: she may have opted out, or it has the label ``V`` or a code that nobody has mapped.
         is_scan: nobody has checked what it is about. Only set if she hides a topic from somebody.
+        topics: the labels by which a rule may name it. None if one is unreadable, or no other chart has ``told`` any.
         is_for_patient_only: she has erased something that it repeats, but a law retains it.
         through_originals: if it was converted from documents or messages, its facts as each of them widens them.
         is_text: it is a letter, a narrative or an excerpt that was converted from such an original.
@@ -101,6 +102,7 @@ class RecordReleasePolicy:
     protection: ProtectionPolicy = "open"
     related_charts: RelatedCharts = dataclasses.field(default_factory=RelatedCharts)
     is_sensitive: bool = False
+    topics: frozenset[str] | None = None
     is_in_doubt: bool = False
     is_scan: bool = False
     is_for_patient_only: bool = False
@@ -160,8 +162,8 @@ class RecordReleasePolicy:
         return self.closed_to_others
 
     def as_sensitive(self) -> "RecordReleasePolicy":
-        """Return the policy that the record would have with a sensitive label."""
-        return dataclasses.replace(self, is_sensitive=True)
+        """Return the policy that the record would have with an unknown sensitive label."""
+        return dataclasses.replace(self, is_sensitive=True, topics=None)
 
     def _decide(self, request: ReleaseRequest) -> str:
         if self.lapsed:
@@ -391,11 +393,18 @@ def _decide_in_related_charts(policy: RecordReleasePolicy, state: StateReader, i
         return RELEASED
     if related.has_lost_charts:
         return IN_DOUBT
-    # This member cannot read the topics in another chart's rules. So each topic counts for each sensitive record.
-    with_any_topic = replace(facts, marks=(HIDDEN_MARK,))
-    if is_excluded_in((*related.linked, *related.possible), with_any_topic):
-        return IN_DOUBT
+    for chart in (*related.linked, *related.possible):
+        if is_excluded_in([chart], _with_topics_in(chart, policy, facts)):
+            return IN_DOUBT
     return RELEASED
+
+
+def _with_topics_in(chart: bytes, policy: RecordReleasePolicy, facts: RecordFacts) -> RecordFacts:
+    """Give a sensitive record its tags in another chart. A rule whose topic was not told applies to any label."""
+    told = dict(policy.related_charts.told).get(chart)
+    if told is None or policy.topics is None:
+        return replace(facts, marks=(HIDDEN_MARK,))
+    return replace(facts, marks=(TOLD_MARK,), suspected=tuple(tag for label, tag in told if label in policy.topics))
 
 
 def _former_ids(policy: RecordReleasePolicy, state: StateReader) -> tuple[bytes, ...]:

@@ -5,6 +5,7 @@ import { listed, words } from '../../words/words.js';
 import { actorsOf, isToRead, isUnlimited } from '../names.js';
 import { labelWords, named } from '../provisions.js';
 import { smallPrint } from '../rows.js';
+import { isUntold } from '../topics.js';
 import { kindOf } from './recipients.js';
 
 /**
@@ -59,6 +60,7 @@ export function exceptedFor(here, list, recipient, exclusions = list.restriction
   if (ofRecords.length) names.push(words('hidden.yours'));
 
   const added = list.account.activated.map(({ member }) => member);
-  const hidesAllTopics = added.length > 0 && binding.some((rule) => rule.provision.tags.length && namesOf(rule)[0] === hiddenBy(rule)[0]);
+  const hidesAllTopics = added.length > 0 && binding.some((rule) => (isUntold(rule) || (rule.provision.tags.length && actorsOf(rule.provision).length))
+    && namesOf(rule)[0] === hiddenBy(rule)[0]);
   return { names: [...new Set(names)], note: hidesAllTopics && smallPrint(words('hidden.elsewhere', { hospitals: here.names.hospitals(added) })) };
 }

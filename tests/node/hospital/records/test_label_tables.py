@@ -319,7 +319,7 @@ def test_the_labels_and_fillers_that_a_provision_names(draft, is_exclusion, for_
     "labels", {"a topic": (["HIV"],), "below general labels": (["OPIOIDUD"],), "with narrower ones": (["BH", "DVD"],)}
 )
 def test_the_length_of_a_denial_does_not_tell_its_topic(labels):
-    assert len(written(deny(**about(*labels))).tags) == 12 + 2 + 2 * len(ALL_KEYS)
+    assert len(written(deny(**about(*labels))).tags) == 12 + 3 + 2 * len(ALL_KEYS)
 
 
 @table("label, says_so", {"a topic": ("HIV", True), "a strict level": ("R", True), "an ordinary level": ("N", False)})

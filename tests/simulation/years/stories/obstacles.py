@@ -3,10 +3,11 @@
 import time
 from collections.abc import Iterator
 
-from tests.simulation.years.stories.model import ADMITTING, Asker, Fact, Person, World
+from tests.simulation.years.stories.model import ADMITTING, WARDS, Asker, Fact, Person, World
 
 OTHER_CHART_CAUSES = ("linked", "not_permitted")
 """The gaps that say: this person has another chart, which this request does not cover."""
+DOUBTS = ("identity", "in_doubt", "record.in_doubt")
 UNREADABLE_TOPIC = "the hospital cannot tell which topic the person has excluded elsewhere"
 """This obstacle only justifies a gap whose cause is that doubt."""
 
@@ -44,6 +45,7 @@ def obstacles_to_fact(world: World, fact: Fact, asker: Asker) -> Iterator[str]:
     if asker in (Asker.CLINIC, Asker.SPECIALIST):
         yield from obstacles_to_chart(world, person, ADMITTING[asker], "")
     yield from _doubts_about_exclusions(world, fact, asker)
+    yield from _opt_outs_elsewhere(person, fact.hospital, asker)
     if fact.awaits_move and fact.is_only_in_duplicate and asker not in (*ADMITTING, Asker.RESCUER):
         yield "the desk has not moved it from a merged duplicate yet"
     if fact.hospital in person.objections and not fact.is_imported:
@@ -58,14 +60,29 @@ def obstacles_to_fact(world: World, fact: Fact, asker: Asker) -> Iterator[str]:
         yield "only the person's present hospital can open their research rule"
 
 
+def _opt_outs_elsewhere(person: Person, hospital: str, asker: Asker) -> Iterator[str]:
+    """A yes after an objection leaves that hospital undecided, and does not withdraw the objection."""
+    opted_out_at = (person.objections | person.undecided) & person.numbers.keys() - {hospital}
+    is_by_treatment = asker in WARDS.values() and asker is not WARDS[hospital]
+    if is_by_treatment and any({hospital, each} in person.acquainted for each in opted_out_at):
+        yield "the person has opted out at the hospital of a matched chart"
+
+
 def _doubts_about_exclusions(world: World, fact: Fact, asker: Asker) -> Iterator[str]:
     person = fact.now.owner
     if world.broken_nodes & {*person.numbers} and (fact.now.labels or person.exclusions):
         yield "a node that may know of the person's exclusions is down or damaged"
-    if fact.now.labels and _has_unreadable_topic(person, fact.hospital, asker):
+    if fact.now.labels and _has_unreadable_topic(person, fact.hospital, asker) and not _is_topic_told(world, fact):
         yield UNREADABLE_TOPIC
     if asker is not Asker.PATIENT and any(each.record and each.record.was_restored for each in person.exclusions):
         yield "an excluded record was lost, and this may be its new copy"
+
+
+def _is_topic_told(world: World, fact: Fact) -> bool:
+    """An activated chart is surely verified. A restore may lose a label key, and a new hospital may lack one."""
+    person = fact.now.owner
+    is_undisturbed = not (any(each.was_restored for each in world.facts) or person.has_left(person.home))
+    return fact.hospital in person.activated and fact.now.labels == ("PSY",) and is_undisturbed
 
 
 def _has_unreadable_topic(person: Person, hospital: str, asker: Asker) -> bool:
@@ -102,8 +119,9 @@ def obstacles_behind_gap(
         yield from _obstacles_to_second_chart(world, person, asker)
     if person.undecided & {asker, hospital} or hospital in person.objections:
         yield "the person has stopped the copying"
-    if person.exclusions and hospital != person.home and cause in ("identity", "in_doubt", "record.in_doubt"):
+    if person.exclusions and hospital != person.home and cause in DOUBTS:
         yield UNREADABLE_TOPIC
+    yield from (each for each in _opt_outs_elsewhere(person, hospital, asker) if cause in DOUBTS)
     for fact in world.facts:
         if fact.hospital == hospital and any(each.owner is person for each in fact.versions):
             if fact.now.owner is person and fact.kind == kind:

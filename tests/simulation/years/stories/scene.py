@@ -190,6 +190,11 @@ class Scene:
         for task in listed.get("tasks", ()):
             if task["kind"] == "silent_stay" and self.world.have_weeks_passed:
                 continue
+            if task["kind"] == "died_elsewhere" and any(
+                each.died_at not in ("", self.at) for each in self.world.people
+            ):
+                await self.town.run(f"patient worklist --done {task['task']}", self.at)
+                continue
             mrn = ((task["second"] or {}).get("number") or "").rpartition("|")[2]
             moving = [each for each in self.world.facts if task["kind"] == "move" and mrn and each.duplicate_mrn == mrn]
             self.judge.require(

@@ -26,6 +26,12 @@ async def add_entry(s: Scene) -> None:
     await _publish(s, fact)
 
 
+@event(when=lambda s: s.has_fhir, weight=2)
+async def diagnose_mania(s: Scene) -> None:
+    """The EHR of {s.at} gets a psychiatric diagnosis of {s.person}, which no private topic covers"""
+    await _publish(s, s.world.add_fact(s.person, s.at, "Condition", ("PSY",), s.now_s))
+
+
 @event(when=lambda s: s.entry)
 async def correct_entry(s: Scene) -> None:
     """The EHR of {s.at} corrects {s.person}'s {s.entry}"""
