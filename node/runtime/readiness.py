@@ -29,6 +29,7 @@ from caretrace.answers.status import (
 from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.versions import how_to_support
 from node.conditions import remedy_for_member, report_condition
+from node.ledger.clock import TOLERATED_MS
 from node.ledger.contracts.entries import MEMBERS
 from node.ledger.contracts.members import next_key_change_ms
 from node.ledger.contracts.protocol import version_at, version_in_force
@@ -101,6 +102,10 @@ class NodeReadiness:
         if not shut_out:
             for why in self._lacks_quorum(may_be_lost=self._node.validates() and not (too_old or twin)):
                 yield self._fault("no_quorum", why)
+        quorum = self._replica.opened.ledger.validators.quorum
+        within_ms = max(TOLERATED_MS, self._replica.genesis.parameters.clock_ahead_ms_max)
+        if (agreeing := self._replica.clock.agreeing(voters := self.voters(), within_ms)) < quorum <= len(voters):
+            yield self._fault("clocks_differ", f"a block needs {quorum} validators whose clocks agree, not {agreeing}")
 
     def _voting_faults(self) -> Iterator[NodeCondition]:
         """Say why this node does not vote although it should."""
@@ -217,7 +222,7 @@ class NodeReadiness:
 
     def _waits_for_programs(self) -> str:
         """Say which validators need a newer release for the next block, if too few others vote; empty if enough do."""
-        version = version_at(self._replica.chain.ledger.state, wall_ms())
+        version = version_at(self._replica.chain.ledger.state, self._replica.clock.now_ms())
         validators = self._replica.opened.ledger.validators
         known = {each.name: self._replica.programs.of(each.name) for each in validators.validators}
         known[self._name] = self._replica.programs.own

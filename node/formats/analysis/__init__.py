@@ -4,5 +4,5 @@
 ``classification`` finds categories, dates and security labels, with the help of ``sensitive_topics``.
 ``identity_keys`` has a record's identity and its references to other records. ``search_fields`` has what a FHIR search
 matches, and ``unsearchable`` what it cannot. ``large_files`` and ``zip_outline`` shorten a file that exceeds memory.
-``file_names`` guesses sensitive topics from a file's name.
+``file_names`` guesses sensitive topics from a file's name. ``isolated`` analyses a large file in another process.
 """

@@ -202,6 +202,11 @@ def classify_resource(
     )
 
 
+def classify_named(resource: dict[str, Any], year_max: int, hints: ClassificationHints) -> Classification:
+    """Like ``classify_resource``, for a resource whose patient the caller has named."""
+    return classify_resource(resource, None, year_max, hints)
+
+
 def _categories_of_attached(resources: Iterable[dict[str, Any]], stated: Sequence[str]) -> tuple[str, ...]:
     """A stated category replaces a default. But "document" does not say that a file's results are no laboratory's."""
     if {*stated} - _MAY_BE_ANYTHING:

@@ -92,7 +92,7 @@ class EmbeddedContents:
 
 def extract_embedded_contents(resource: Json) -> EmbeddedContents:
     """Extract everything embedded in a resource. Pass any other file as a Binary whose ``data`` are its bytes."""
-    return _Reader(resource).read()
+    return _Reader(resource, UNPACKED_BYTES_MAX).read()
 
 
 def embedded_documents_in(resource: Json) -> list[Json]:
@@ -106,6 +106,13 @@ def embedded_documents_in(resource: Json) -> list[Json]:
         detail = f"it looks like FHIR or CDA, but cannot be read: {contents.refusal}. Correct it, or export it again"
         raise FhirError(INVALID, "content", detail)
     return contents.documents
+
+
+def unpacks_to_more_than(content: bytes, bytes_max: int) -> bool:
+    """Tell whether the files within a file are larger than a size. No more than that is unpacked."""
+    reader = _Reader({"resourceType": "Binary", "data": content}, bytes_max)
+    reader.read()
+    return reader.is_full
 
 
 def starts_like_hl7v2(beginning: bytes) -> bool:
@@ -125,13 +132,14 @@ class _LimitError(Exception):
 
 
 class _Reader:
-    def __init__(self, resource: Json) -> None:
+    def __init__(self, resource: Json, bytes_max: int) -> None:
         self._found = EmbeddedContents(own=list(walk_objects(resource)), is_partial=PARTIAL in resource)
         self._is_whole_file = isinstance(resource.get("data"), bytes) and PARTIAL not in resource
         self._waiting = deque[tuple[bytes, _Place]]()
         self._files_left = FILES_MAX
         self._pdfs_left = PDFS_MAX
-        self._bytes_left = UNPACKED_BYTES_MAX
+        self._bytes_left = bytes_max
+        self.is_full = False
 
     def read(self) -> EmbeddedContents:
         try:
@@ -155,6 +163,7 @@ class _Reader:
 
     def _require_room(self, more_bytes: int) -> None:
         if self._files_left < 0 or self._bytes_left < more_bytes:
+            self.is_full = True
             raise _LimitError(f"it holds more than {FILES_MAX} files, or {UNPACKED_BYTES_MAX >> 20} MiB")
 
     def _add_attachments(self, objects: list[tuple[str, Json]], place: _Place) -> None:

@@ -2,8 +2,10 @@
 
 import re
 from collections.abc import Iterable
+from io import BytesIO
 from typing import Any
 
+from node.formats.analysis.isolated import read_or_defer
 from node.formats.analysis.zip_outline import ZipOutline
 from node.formats.fhir.file_formats import (
     BEGINNING_BYTES,
@@ -25,26 +27,31 @@ _ATTACHMENT = re.compile(rb"[A-Za-z0-9+/=\\]{1000,}")
 _ESCAPE = re.compile(rb"\\[nr]?")
 
 
-def read_stream_as_resource(chunks: Iterable[bytes], *, skips_large_zip: bool = False) -> dict[str, Any] | None:
+def read_stream_as_resource(
+    chunks: Iterable[bytes], *, skips_large_zip: bool = False, defers: bool = False
+) -> dict[str, Any] | None:
     """Like ``read_file_as_resource``, for a file of any size. It consumes no more chunks than it needs.
 
-    A zip archive needs all of them. With ``skips_large_zip``, a large one gives None instead.
+    A zip archive needs all of them. With ``skips_large_zip``, a large one gives None instead. With ``defers``,
+    the result is that of ``read_or_defer``.
     """
     rest = iter(chunks)
-    content = bytearray()
+    content = BytesIO()  # Its value is no copy.
+    beginning = b""
     for piece in rest:
-        content += piece
-        if len(content) >= BEGINNING_BYTES and not is_classifiable(bytes(content[:BEGINNING_BYTES])):
+        content.write(piece)
+        beginning += piece[: BEGINNING_BYTES - len(beginning)]
+        if len(beginning) == BEGINNING_BYTES and not is_classifiable(beginning):
             return None
-        if len(content) > RESOURCE_BYTES_MAX:
-            if skips_large_zip and content.startswith(ZIP):
+        if content.tell() > RESOURCE_BYTES_MAX:
+            if skips_large_zip and beginning.startswith(ZIP):
                 return None
             outline = LargeFileOutline()
-            outline.add(bytes(content))
+            outline.add(content.getvalue())
             while outline.wants_more and (more := next(rest, None)) is not None:
                 outline.add(more)
             return outline.resource()
-    return read_file_as_resource(bytes(content))
+    return (read_or_defer if defers else read_file_as_resource)(content.getvalue())
 
 
 class LargeFileOutline:

@@ -37,6 +37,11 @@ AMBIGUOUS = SearchFields("", {}, tuple(sorted(ALL_KINDS)), None)
 """The fields of a resource with a duplicate JSON key. The gateway does not show it."""
 
 
+def search_fields_without_facts(resource: dict[str, Any], categories: tuple[str, ...]) -> SearchFields:
+    """Return ``search_fields_of`` a resource whose references nobody looks up, as in another process."""
+    return search_fields_of(resource, categories)
+
+
 def search_fields_of(
     resource: dict[str, Any] | None, categories: Iterable[str], is_fact: IsFact | None = None
 ) -> SearchFields:

@@ -350,7 +350,7 @@ class IdentityReviewWorklist:
         member = self._context.member
         return (
             is_unclaimed_patient(state, duplicate)
-            and may_add_records(state, survivor, member, self._context.wall_ms())
+            and may_add_records(state, survivor, member, self._context.now_ms())
             and all(is_member_or_successor(member, each, state) for each in CUSTODIANS.get(state, duplicate))
             and not any(map(self._store.is_held, (duplicate, survivor)))
         )

@@ -89,7 +89,7 @@ class ReaderRights:
         self._is_still_asking = restrictions.related_charts.is_still_asking(state, person.member)
         self._is_unclaimed = is_unclaimed_patient(state, chart)
         self._has_care_relationship = partial(has_care_relationship, state, reader, person, chart, now_ms)
-        self.on_ledger = rights_to(chart)
+        self.on_ledger = rights_to(chart).without_grants(restrictions.lapsed)
         self._linked = [*map(rights_to, restrictions.related_charts.linked)]
         self._related = [*self._linked, *map(rights_to, restrictions.related_charts.possible)]
 

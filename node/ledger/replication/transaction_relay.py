@@ -12,6 +12,7 @@ committed or no block can include it (docs/adr/0053).
 import logging
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import takewhile
 from typing import TypeVar
@@ -42,6 +43,7 @@ from node.ledger.replication.chain import Blockchain, NewlyCommittedBlock
 from node.ledger.replication.wire import BATCH, TRANSACTIONS_TOPIC, encode_batches
 from node.metrics import Metrics
 from storage.accepted_log import PendingTransactionLog
+from storage.database import TooManyFilesError
 
 log = logging.getLogger("caretrace.replication")
 T = TypeVar("T")
@@ -452,7 +454,9 @@ class TransactionRelay:
             while not is_moving and self._drop_oldest():
                 await trio.lowlevel.checkpoint()
             self._oldest_at_last_sweep = next((transaction.id for transaction in self._mempool.oldest(1)), None)
-            self._accepted.tidy()
+            # Connections may have taken all descriptors for a while. The next sweep tries again.
+            with suppress(TooManyFilesError):
+                self._accepted.tidy()
 
     def _drop_oldest(self) -> bool:
         oldest = self._mempool.oldest(SWEEP_TRANSACTIONS)

@@ -545,6 +545,10 @@ class PractitionerChartRights:
         """Return what is left without the grants that a delegate has signed."""
         return self._with_grants(lambda _, grant: grant.delegate != delegate)
 
+    def without_grants(self, consents: Collection[bytes]) -> "PractitionerChartRights":
+        """Return what is left without the grants of these ids."""
+        return self._with_grants(lambda name, _: name not in consents) if consents else self
+
     def _with_grants(self, is_kept: Callable[[bytes, ConsentEntry], bool]) -> "PractitionerChartRights":
         rest = copy(self)
         rest._consents = [(name, each) for name, each in self._consents if each.is_exclusion or is_kept(name, each)]

@@ -6,6 +6,7 @@ from node.formats.analysis.classification import labels_with_attachments
 from node.formats.analysis.identity_keys import (
     DeduplicationKeys,
 )
+from node.formats.analysis.isolated import analyse, read_or_defer
 from node.formats.conversion.excerpts import categories_for_original
 from node.formats.conversion.facts import (
     ClinicalFact,
@@ -20,7 +21,7 @@ from node.formats.conversion.originals import (
     encode_resource,
 )
 from node.formats.conversion.settings import ConversionSettings
-from node.formats.fhir.file_formats import parse_resource, read_file_as_resource
+from node.formats.fhir.file_formats import parse_resource
 
 
 class ConversionCache:
@@ -60,10 +61,10 @@ class ConversionCache:
             return topics
         facts = [fact for each in conversions for fact in each.facts if fact.has_content]
         if content not in self._guessed_topics:
-            resource = self._resources.get(content) or read_file_as_resource(content) or {}
+            resource = self._resources.get(content) or read_or_defer(content) or {}
             contexts = [each.topics for each in conversions] + [each.topics for each in facts]
             self._guessed_topics[content] = set[str]().union(*classify(resource), *contexts)
-            self.senders_labels.update(labels_with_attachments(resource))
+            self.senders_labels.update(analyse(labels_with_attachments, resource))
         guessed = self._guessed_topics[content]
         # Classifying is slow, so stop as soon as every topic is explained.
         while facts and not topics <= guessed | self.senders_labels:

@@ -17,13 +17,14 @@ from node.formats.analysis.classification import (
     WRITTEN,
     Classification,
     ClassificationHints,
-    classify_resource,
+    classify_named,
     clinical_dates_of,
     mentions_day,
     sort_strictest_first,
 )
 from node.formats.analysis.contents import starts_like_hl7v2
 from node.formats.analysis.identity_keys import NOT_STRICT, RESULTS
+from node.formats.analysis.isolated import analyse
 from node.formats.analysis.large_files import read_stream_as_resource
 from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.conversion.settings import ConversionSettings
@@ -57,12 +58,8 @@ def classify_with_metadata(
     year_max = datetime.fromtimestamp(now_ms / 1000, UTC).year + 1
     first, last = (f"{day // 10_000:04}-{day // 100 % 100:02}-{day % 100:02}" for day in metadata.days)
     days = None if metadata.days == UNDATED else (first, last)
-    found = classify_resource(
-        resource,
-        None,
-        year_max,
-        ClassificationHints(metadata.categories, days, metadata.sensitivities, metadata.not_about),
-    )
+    hints = ClassificationHints(metadata.categories, days, metadata.sensitivities, metadata.not_about)
+    found = analyse(classify_named, resource, year_max, hints)
     numbers = tuple(int(day.replace("-", "")) for day in (found.first_day, found.last_day) if day)
     # Leave out the resource's labels that are not sensitivities. If the sender states one, it is refused later.
     unknown = (label for label in metadata.sensitivities if label not in SENSITIVITIES)

@@ -39,7 +39,8 @@ from node.formats.analysis.identity_keys import (
     hash_identifying_texts,
     replace_references_with_records,
 )
-from node.formats.analysis.search_fields import search_fields_of
+from node.formats.analysis.isolated import analyse
+from node.formats.analysis.search_fields import search_fields_of, search_fields_without_facts
 from node.formats.analysis.unsearchable import ALL_KINDS
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX
 from node.hospital.member.custodian import await_acceptance_or_refusal
@@ -207,7 +208,7 @@ class IngestExecutor:
         is_as_stored = step.delivery.content.startswith(b"{") and (resource or {}).get("resourceType") != "Composition"
         is_whole = is_as_stored or ConversionRoleFlags.ORIGINAL in step.metadata.role
         if resource and is_whole and resource["resourceType"] in (*ALL_KINDS, "Composition"):
-            self._components.held.just_ingested.put(version, search_fields_of(resource, ()))
+            self._components.held.just_ingested.put(version, analyse(search_fields_without_facts, resource, ()))
         elif step.delivery.original and step.decision.verdict in ADDING:  # It is a message.
             self._components.held.just_ingested.put(version, search_fields_of(resource, step.metadata.categories))
         if step.delivery.original:

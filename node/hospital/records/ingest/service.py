@@ -26,6 +26,7 @@ from collections.abc import AsyncGenerator, AsyncIterable, Collection, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, nullcontext
 from dataclasses import replace
 from functools import partial
+from io import BytesIO
 from itertools import filterfalse
 from typing import Any
 
@@ -45,6 +46,7 @@ from node.formats.analysis.identity_keys import (
     deduplication_keys_of,
     deduplication_keys_of_content,
 )
+from node.formats.analysis.isolated import IN_NODE_BYTES_MAX, LargeResource, analyse, call_isolated, is_large
 from node.formats.analysis.large_files import LargeFileOutline
 from node.formats.conversion.dicom_studies import has_studies
 from node.formats.conversion.originals import find_encoding_fault, is_convertible, parse_original
@@ -66,6 +68,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.classification import RecordClassificationReview, classify_with_metadata, with_doubts
 from node.hospital.records.ingest.executor import IngestExecutor
+from node.hospital.records.ingest.large_contents import outline_content, outline_documents
 from node.hospital.records.ingest.medicines import find_referenced_medication, read_record_json, with_inlined_medication
 from node.hospital.records.ingest.patient_check import find_patient_mismatch, has_unverifiable_patient
 from node.hospital.records.ingest.planner import (
@@ -246,7 +249,7 @@ class IngestService:
             return ()
 
         def check() -> tuple[str, ...]:
-            documents = [resource, *embedded_documents_in(resource)]
+            documents = [resource, *_documents_in(resource)]
             with self._components.fact_store.data_keys.store.cached_reads():
                 return _require_documents(self._components, patient, documents)
 
@@ -272,7 +275,7 @@ class IngestService:
                 if each.resource and _needs_check(each) and _naming(each.resource) not in checked:
                     checked.add(_naming(each.resource))
                     _require_patient(self._components, each.about.patient, each.resource)
-                documents = embedded_documents_in(each.resource) if each.resource else []
+                documents = _documents_in(each.resource) if each.resource else []
                 warnings = _require_documents(self._components, each.about.patient, documents)
                 deliveries.append(changed(each, warnings=warnings))
         return deliveries
@@ -658,7 +661,10 @@ def _parsed_new(entry: IngestEntry, settings: ConversionSettings = NO_SETTINGS) 
     data = (delivery.resource or {}).get("data")
     is_clinical = starts_like_hl7v2(data) if isinstance(data, bytes) else delivery.resource is not None
     content = data if isinstance(data, bytes) else delivery.content
-    if is_clinical and entry.system != EHR_SYSTEM and (fault := find_encoding_fault(content)):
+    find_fault = (
+        partial(call_isolated, find_encoding_fault) if len(content) > IN_NODE_BYTES_MAX else find_encoding_fault
+    )
+    if is_clinical and entry.system != EHR_SYSTEM and (fault := find_fault(content)):
         hint = "save it as UTF-8, or name its encoding: caretrace record import FILE --encoding windows-1252"
         detail = f"the file cannot be read: {fault}"
         raise IngestError(IngestErrorKind.INVALID, "request.invalid", detail, field="content", hint=hint)
@@ -668,14 +674,25 @@ def _parsed_new(entry: IngestEntry, settings: ConversionSettings = NO_SETTINGS) 
 def _parsed(entry: IngestEntry, settings: ConversionSettings = NO_SETTINGS) -> IngestItem:
     delivery = entry.delivery
     original = (delivery.original or parse_original(delivery.content, settings)) if entry.converts else None
-    resource = original.resource if original else read_file_as_resource(delivery.content)
-    facts = deduplication_keys_of_content(delivery.content, resource, entry.system, entry.url)
+    resource: dict[str, Any] | None
+    if original is None and is_large(delivery.content):
+        outline, facts, converts = call_isolated(outline_content, delivery.content, entry.system, entry.url)
+        resource = LargeResource(delivery.content, outline)
+    else:
+        resource = original.resource if original else read_file_as_resource(delivery.content)
+        facts = deduplication_keys_of_content(delivery.content, resource, entry.system, entry.url)
+        converts = entry.converts and is_convertible(delivery.content, resource)
     metadata = delivery.about
-    if entry.converts and is_convertible(delivery.content, resource):
+    if entry.converts and converts:
         metadata = _as_original(metadata)
     elif resource and _may_label_allergies(facts) and _stated_labels(metadata) - {*security_labels(resource)}:
         metadata = replace(metadata, role=ConversionRoleFlags.LABELLED)  # Its content would not show that later.
     return changed(delivery, resource=resource, facts=_with_source(facts, delivery), about=metadata, original=original)
+
+
+def _documents_in(resource: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the embedded documents whose patients must be checked. This blocks."""
+    return analyse(outline_documents if isinstance(resource, LargeResource) else embedded_documents_in, resource)
 
 
 def _may_label_allergies(facts: DeduplicationKeys) -> bool:
@@ -824,22 +841,24 @@ class _BufferedBody:
 
     def __init__(self, content: AsyncIterable[bytes]) -> None:
         self._rest = aiter(content)
-        self._read = bytearray()
+        self._read = BytesIO()  # Its value is no copy.
+        self._beginning = b""
+        self._repeated_bytes = 0
         self.is_whole = False
         """Whether the body was read to its end."""
 
     def is_cut(self) -> bool:
         """Return whether the body may describe its own classification, and is longer than what was read."""
-        beginning = bytes(self._read[:BEGINNING_BYTES])
-        return not self.is_whole and (len(beginning) < BEGINNING_BYTES or is_classifiable(beginning))
+        return not self.is_whole and (len(self._beginning) < BEGINNING_BYTES or is_classifiable(self._beginning))
 
     async def read(self, bytes_max: int) -> bytes:
         """Read up to a size, as long as the body may describe its own classification; return what was read so far."""
-        while not self.is_whole and len(self._read) <= bytes_max and self.is_cut():
+        while not self.is_whole and self._read.tell() <= bytes_max and self.is_cut():
             part = await anext(self._rest, None)
             self.is_whole = part is None
-            self._read += part or b""
-        return bytes(self._read)
+            self._read.write(part or b"")
+            self._beginning += (part or b"")[: BEGINNING_BYTES - len(self._beginning)]
+        return self._read.getvalue()
 
     def __aiter__(self) -> "_BufferedBody":
         """Read all of it, from its beginning."""
@@ -847,8 +866,9 @@ class _BufferedBody:
 
     async def __anext__(self) -> bytes:
         """Return the next chunk."""
-        if self._read:
-            piece = bytes(self._read[:PIECE_BYTES])
-            del self._read[:PIECE_BYTES]
+        self._read.seek(self._repeated_bytes)
+        if piece := self._read.read(PIECE_BYTES):
+            self._repeated_bytes += len(piece)
             return piece
+        self._read = BytesIO()
         return await anext(self._rest)

@@ -49,8 +49,9 @@ from caretrace.protocol.record import (
 from caretrace.protocol.transaction import calls_of
 from caretrace.protocol.treatment import DeclareTreatment
 from node.formats.analysis.identity_keys import RECORD_URN
+from node.formats.analysis.isolated import LargeResource, analyse
 from node.formats.analysis.large_files import read_stream_as_resource
-from node.formats.analysis.search_fields import AMBIGUOUS, SearchFields, search_fields_of
+from node.formats.analysis.search_fields import AMBIGUOUS, SearchFields, search_fields_of, search_fields_without_facts
 from node.formats.analysis.unsearchable import ALL_KINDS
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.search import DATES, Span, span_of_days
@@ -260,16 +261,18 @@ class SearchIndex(Worker[bytes]):
         """
         return self._resource_in(index_entry.record)
 
-    def _resource_in(self, record: bytes) -> dict[str, Any] | None:
+    def _resource_in(self, record: bytes, *, defers: bool = False) -> dict[str, Any] | None:
         pieces = self._held.content(record, self._entry(record))
         first = next(filter(None, pieces), b"")
         chunks = joined([first], pieces)
         # A search does not look into PDFs, and no chart may wait until gigabytes of images are unpacked.
-        return None if first.startswith(PDF) else read_stream_as_resource(chunks, skips_large_zip=True)
+        return None if first.startswith(PDF) else read_stream_as_resource(chunks, skips_large_zip=True, defers=defers)
 
     def _opened(self, index_entry: SearchIndexEntry) -> SearchFields:
         try:
-            resource = self.read_resource(index_entry)
+            resource = self._resource_in(index_entry.record, defers=True)
+            if isinstance(resource, LargeResource):
+                return analyse(search_fields_without_facts, resource, tuple(index_entry.categories))
         except FhirError:
             return AMBIGUOUS
         return search_fields_of(resource, index_entry.categories, self._is_fact)

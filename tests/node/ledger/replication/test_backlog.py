@@ -3,6 +3,7 @@
 from collections.abc import AsyncIterator, Container, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -23,6 +24,7 @@ from node.ledger.replication.transaction_relay import (
 from node.ledger.replication.wire import BATCH
 from node.metrics import Metrics
 from storage.accepted_log import PendingTransactionLog
+from storage.database import TooManyFilesError
 from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S, Story
 
@@ -153,3 +155,15 @@ async def test_the_sweep_waits_while_the_oldest_transactions_leave_and_then_drop
 
     assert [each.id for each in while_moving] == [stuck.id]
     assert (east.mempool.why_dropped(stuck.id), stuck.id in east.accepted.envelopes) == ("tx.expired", False)
+
+
+async def test_the_sweep_goes_on_while_the_process_has_no_free_descriptor(
+    east: East, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tidy = Mock(side_effect=TooManyFilesError("Too many open files"))
+    monkeypatch.setattr(east.accepted, "tidy", tidy)
+
+    async with east.running():
+        await trio.sleep(2.5 * SWEEP_EVERY_S)
+
+    assert tidy.call_count == 2
