@@ -643,6 +643,8 @@ def _of_line(ledger: LedgerReader, height: int, index: int, outcome: Outcome) ->
         # Any node may submit this transaction, and it names patients of all hospitals. Each hospital finds the entry in
         # the trails of its own patients.
         return
+    if isinstance(first, CohortPulled) and first.is_export:
+        yield _transaction(ledger, height, index).body.payer  # The patient's hospital, which has given it.
     for event in outcome.events:
         yield from _of_fields(state, event)
     # A read also names its consent. But that does not concern the other hospitals that the consent names.
@@ -737,7 +739,13 @@ def network_audit_trail(
             if not lines:
                 yield nothing
                 continue
-            patient = getattr(outcome.events[0], "patient", None)
+            event = outcome.events[0]
+            patient = getattr(event, "patient", None)
+            if isinstance(event, CohortPulled) and event.is_export:
+                # The researcher's hospital does not learn who takes part.
+                if viewer is None or viewer.sees(ledger.state, "person", event.patients[0]):
+                    patient = event.patients[0]
+                    lines[0].patient = format_id("patient", patient)
             person = None if patient is None else PEOPLE.get(ledger.state, patient)
             for line in lines:
                 line.sponsor = None if person is None else person.member

@@ -64,7 +64,7 @@ function questionOf(here, till, row, { act, patient }) {
 function line(here, till, row) {
   const { found, isBusy, asked } = row;
   /** @type {(act: import('./till.js').Asked['act'], patient?: string | null) => unknown} */
-  const asking = (act, patient) => (isBusy || asked ? omitted : button(act, () => till.askFirst(row, { act, patient }).then(() => focusQuestion('pack'))));
+  const asking = (act, patient) => (isBusy || asked?.act === act ? omitted : button(act, () => till.askFirst(row, { act, patient }).then(() => focusQuestion('pack'))));
   return html`
     <li class=${isBusy ? '' : found.colour}>
       <div>

@@ -41,9 +41,7 @@ export async function recentReadings({ me, names }, days) {
   const [lines, members] = await Promise.all([
     getAll(me, '/v1/audit/network', query, 'entries', 'after'), getAll(me, '/v1/members', {}, 'members', 'after'),
   ]);
-  // The `member` of an export has given it, and is not the researcher's.
-  names.learn(lines.filter((line) => !isExport(line)));
-  await names.look(lines.filter(isExport).map(({ actor }) => actor));
+  names.learn(lines);
   const ours = [me.member, ...members.find(({ name }) => name === me.member)?.predecessors ?? []];
   const found = lines.reverse().map((line) => ({ ...line, finding: finding(line, ours) })).filter((line) => line.finding);
   await names.lookPatients(found.map(({ patient }) => patient).filter(Boolean), me);
