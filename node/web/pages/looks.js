@@ -166,14 +166,14 @@ export function findings(results) {
 }
 
 /** The node writes the lines of the desk and of privacy officers in English. Other sources' texts stay as they are. */
-export function inWords(text, source) {
-  const key = `office.${text?.split(' ').at(-1)}`;
-  return source?.endsWith('caretrace-offices') && hasWords(key) ? words(key) : text;
+export function inWords(text, source, wording = 'office') {
+  const key = [wording, 'office'].map((each) => `${each}.${text?.split(' ').at(-1)}`).find(hasWords);
+  return source?.endsWith('caretrace-offices') && key ? words(key) : text;
 }
 
 /** Who has a line in a hospital's own system, as `Names.person` says it for somebody with a key. */
-export function staffMember(names, { member, actor, actor_name: name, actor_role: role, source, action, purpose, what }) {
-  const hospital = names.hospital(employerOf({ member, action, source, purpose, what }));
+export function staffMember(names, { member, actor, actor_name: name, actor_role: role, source, ...rest }) {
+  const hospital = names.hospital(employerOf({ member, source, ...rest }));
   const roleKey = `role.${role?.toLowerCase()}`;
   const known = hasWords(roleKey) ? words(roleKey) : inWords(role, source);
   // `caretrace web` has no login, and notes this word instead of a name.
@@ -184,16 +184,18 @@ export function staffMember(names, { member, actor, actor_name: name, actor_role
   if (!role && source?.endsWith('caretrace-offices') && names.hasHospital(name)) {
     return { name: names.hospital(name), about: hospital, initials: initials(names.hospital(name)) };
   }
+  // A log has the DID of a practitioner who is on no staff list.
+  if (name?.startsWith('did:')) return { name: words(known ? 'who.role' : 'who.somebody', { role: known, hospital }), about: words('who.code', { end: name.slice(-6) }) };
   if (name) return { name, about: known ? words('who.roleAt', { role: known, hospital }) : hospital };
   return { name: words(known ? 'who.role' : 'who.somebody', { role: known, hospital }), about: words('who.code', { end: actor.slice(0, 6) }) };
 }
 
-/** What a line of a hospital's own log says was done. */
-export function deedOf({ origin, action, what, purpose, outcome, source, mistaken }) {
+/** What a line of a hospital's own log says was done. `wording` is 'shown' for staff, who are not the patient. */
+export function deedOf({ origin, action, what, purpose, outcome, source, mistaken }, wording = 'office') {
   if (mistaken || action === 'mark-mistaken') return words('deed.mistaken', { reason: mistaken?.reason ?? what });
   if (origin === 'repeat') return words('deed.again');
   if (isRefusedOpening({ action, source })) return words(`deed.${action}`);
   if (['read-misfiled', 'other-file'].includes(action) && source?.endsWith('caretrace-offices')) return words(`deed.${action}`);
-  const deed = what === 'list of patients' ? [words('deed.list')] : [words(hasWords(`deed.${action}`) ? `deed.${action}` : 'deed.other'), inWords(what, source)];
+  const deed = what === 'list of patients' ? [words('deed.list')] : [words(hasWords(`deed.${action}`) ? `deed.${action}` : 'deed.other'), inWords(what, source, wording)];
   return [...deed, isDaily({ purpose, source }) ? words('deed.daily') : purpose, outcome !== 'ok' && words('deed.failed')].filter(Boolean).join(', ');
 }

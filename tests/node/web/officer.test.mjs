@@ -224,3 +224,31 @@ test('an emergency that this hospital found justified is listed, and can only be
   assert.deepEqual(one.all('button').map(({ wording }) => wording), ['It was no emergency']);
   assert.match(one.wording, /found it justified on 1 May 2026.*needs a second hospital/);
 });
+
+test('a researcher who is on no staff list has her own hospital and no DID, and the officer is not the patient', async () => {
+  const { deedOf, staffMember } = await load('pages/looks.js');
+  const names = { hospital: (member) => `${member} Hospital`, hasHospital: () => false };
+  const line = {
+    member: 'North', actor_member: 'South', actor: 'masked', actor_name: 'did:key:z6MkQrpjkA', actor_role: 'researcher',
+    source: 'caretrace-offices', action: 'read', what: 'part in research', outcome: 'ok',
+  };
+  assert.deepEqual(staffMember(names, line), { name: 'A researcher at South Hospital', about: 'Code …QrpjkA' });
+  assert.deepEqual([deedOf(line), deedOf(line, 'shown')], ['Opened, your part in research', 'Opened, the patient’s part in research']);
+});
+
+test('the table of a breach has titles in words, and each MRN once without its system', async () => {
+  const { spreadsheet } = await load('pages/staff/breach.js');
+  const text = new TextDecoder('utf-16le').decode(spreadsheet([{ name: 'Ida', numbers: ['urn:a|N1', '|N1'], kinds: [], explained: false }]));
+  assert.match(text, /^"Name"\t"Birth date"\t"Address"\t"MRN"\t.*\r\n"Ida"\t""\t""\t"N1"\t.*"no"\r\n$/);
+});
+
+test('a required text of only spaces is not sent', async () => {
+  const { doing } = await load('pages/view.js');
+  const sent = [];
+  const form = drawn(html`<form><textarea required></textarea></form>`).querySelector('form');
+  for (const value of [' \n', ' why ']) {
+    form.elements[0].value = value;
+    await doing(() => sent.push(value))({ type: 'submit', currentTarget: form, preventDefault() {} });
+  }
+  assert.deepEqual(sent, [' why ']);
+});
