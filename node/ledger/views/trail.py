@@ -741,11 +741,11 @@ def network_audit_trail(
                 continue
             event = outcome.events[0]
             patient = getattr(event, "patient", None)
-            if isinstance(event, CohortPulled) and event.is_export:
-                # The researcher's hospital does not learn who takes part.
-                if viewer is None or viewer.sees(ledger.state, "person", event.patients[0]):
-                    patient = event.patients[0]
-                    lines[0].patient = format_id("patient", patient)
+            exported = event.patients[0] if isinstance(event, CohortPulled) and event.is_export else None
+            # The staff of the researcher's hospital do not learn who takes part.
+            if exported and (viewer is None or viewer.sees(ledger.state, "person", exported)):
+                patient = exported
+                lines[0].patient = format_id("patient", patient)
             person = None if patient is None else PEOPLE.get(ledger.state, patient)
             for line in lines:
                 line.sponsor = None if person is None else person.member
