@@ -33,6 +33,7 @@ class WorklistTask(Struct, kw_only=True):
     ``agrees`` and ``differs`` name traits. ``records`` were withdrawn, and must be sent again. ``decisions`` are the
     possible ones, of ``same``, ``different`` and ``done``. A ``match`` is ``outdated`` if it rested on details that
     have changed since. The decision ``end`` ends that link, and lets the charts match again if they come to fit.
+    The ``records`` of a ``scan`` are unreadable files that somebody must check.
 
     The kinds ``silent_stay`` and, in one chart's list, ``closed_visit`` ask whether ``first`` is in the hospital's
     care. Their decisions are ``staying`` and ``left``.

@@ -19,6 +19,7 @@ import msgspec
 
 from caretrace.answers.ledger import MemberSignature
 from caretrace.answers.people import Person
+from caretrace.client.companions import exclude_new_delegate, exclusions_of_everybody
 from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
 from caretrace.client.http import from_hex
 from caretrace.client.lookup import call_operation, current_members, fetch_person, find_did, find_signer_and_patient
@@ -27,6 +28,7 @@ from caretrace.client.receipts import Receipt
 from caretrace.client.sending import encode_transaction_body, read_partly_signed, send
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339_from_ms
+from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.operations.ledger import SPONSOR
 from caretrace.operations.people import PERSON, REPRESENTED, OfPerson, PersonQuestion
@@ -68,6 +70,7 @@ from cli.options import (
     with_signing_session,
     with_transaction_session,
 )
+from cli.prompts import confirm, should_confirm
 from cli.summary import Summary, format_count
 from cli.testnet_defaults import create_missing_test_key
 from cli.times import END
@@ -306,10 +309,11 @@ def _research_rule_notes(session: Session, patient: str) -> list[str]:
     help="; ".join(f"{name}: {words}" for name, words in DELEGATED.items()) + ".",
 )
 @click.option("--until", "until_s", type=END, required=True, help="Until when.")
+@click.option("--with-hidden", is_flag=True, help="Let them also see and share what you have hidden from everybody.")
 @patient_signer_option("The patient.  [the only key]")
 @with_transaction_session
 def appoint_delegate(
-    session: Session, delegate_name: str, scopes: tuple[str, ...], until_s: int, who: str | None
+    session: Session, delegate_name: str, scopes: tuple[str, ...], until_s: int, with_hidden: bool, who: str | None
 ) -> CommandResult:
     """Let somebody act for a patient: a parent for a child, a daughter for her father.
 
@@ -320,13 +324,24 @@ def appoint_delegate(
     arguments = Delegate(
         parse_did(find_did(session, delegate_name, by_whole_name=False)), tuple(dict.fromkeys(scopes)), until_s
     )
-    return submit_payload(
-        session,
-        session.only_key(who),
-        "identity.delegate",
-        arguments,
-        _delegated,
-    )
+    key = session.only_key(who)
+    # These come first, so that the delegate never sees it in between.
+    exclusions = [] if with_hidden else _hide_from_new_delegate(session, key, arguments.delegate)
+    if exclusions:
+        session.feedback.note(f"what you hide from everybody is hidden from them too, by: {', '.join(exclusions)}")
+    return submit_payload(session, key, "identity.delegate", arguments, _delegated)
+
+
+def _hide_from_new_delegate(session: Session, key: Key, delegate: bytes) -> list[str]:
+    """A renewal keeps what she has chosen."""
+    known = call_operation(session, PERSON, PersonQuestion(encode_did(key.did)))[0].delegates or []
+    if delegate in {key.did, *(parse_did(each.delegate) for each in known)}:
+        return []
+    hidden = exclusions_of_everybody(session, key.did)
+    question = "You hide records from everybody. A carer may need them, such as medicines. May this person see them?"
+    if hidden and should_confirm(yes=False) and confirm(question):
+        return []
+    return exclude_new_delegate(session, key, hidden, delegate)
 
 
 def _delegated(committed: Receipt) -> dict[str, Any]:

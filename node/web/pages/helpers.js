@@ -11,6 +11,7 @@ import { naming } from './naming.js';
 import { exclude } from './private.js';
 import { peopleOf } from './provisions.js';
 import { grantedBy, keepable, leftByGuardians, revokeEach } from './sharing/delegated.js';
+import { excludeNewDelegate } from './sharing/companions.js';
 import { TOPICS } from './topics.js';
 import { choice, doing, h, lead, nothing, say, several, summary, sure } from './view.js';
 
@@ -101,6 +102,8 @@ function adding(here, covered) {
     const delegate = parseDid(chosen.get('code').trim());
     if (await isBlocked(here, encodeDid(delegate))) throw new Trouble('delegation.blocked', 'the block would win');
     await here.call(encodeDid(delegate), chosen.get('called').trim());
+    // These come first, so that the delegate never sees it in between.
+    if (!chosen.has('hidden')) await excludeNewDelegate(here, delegate);
     await commit(me, network, 'identity.delegate', { delegate, scopes, until_s: until });
     await here.show();
     say(words('helpers.added'));
@@ -111,7 +114,7 @@ function adding(here, covered) {
       h('input', { name: 'called', maxlength: 80, autocomplete: 'off', required: true })),
     h('fieldset', {}, h('legend', {}, words('helpers.what')),
       SCOPES.map((scope) => several('scopes', scope, words(`scope.${scope}`), scope === 'read'))),
-    h('p', {}, covered), h('p', {}, words('helpers.seePrivate')),
+    h('p', {}, covered), several('hidden', 'yes', words('helpers.seePrivate')),
     h('fieldset', {}, h('legend', {}, words('letIn.howLong')),
       SPANS.map(([key, days], i) => choice('days', days, words(key), null, i === 1))),
     h('button', { class: 'main wide' }, words('helpers.sign')));

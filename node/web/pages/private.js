@@ -1,14 +1,15 @@
 // Hide a topic: a switch for each, or for the one that the address names. A switch that is on is an exclusion of everybody.
 import { ownCharts } from '../js/account.js';
-import { LETTERS, parseDid, rawId } from '../js/bytes.js';
+import { parseDid } from '../js/bytes.js';
 import { keeperOf, labelsByTag, placeholder, withTags } from '../js/labels.js';
-import { commit, endExclusion, provision } from '../js/ledger.js';
+import { provision } from '../js/ledger.js';
 import { get, getAll } from '../js/node.js';
 import { words } from '../words/words.js';
 import { gapWarning } from './gaps.js';
 import { counted, isStanding } from './names.js';
 import { whose } from './provisions.js';
 import { recordTitles } from './record_titles.js';
+import { endExclusions, excludeWithDelegates } from './sharing/companions.js';
 import { backToSharing } from './sharing/consequence.js';
 import { html, omitted, stateful } from './template.js';
 import { recordsOf, stateOf, TOPICS } from './topics.js';
@@ -125,11 +126,11 @@ async function consentsOf(here) {
  * @param {string[]} people those from whom it is hidden; none means everybody
  */
 export async function exclude(here, { labels, categories }, emergency, people = []) {
-  const { me, network, names, patient } = here;
+  const { names } = here;
   // Without actions it covers all. Otherwise other hospitals could still keep copies.
   const draft = provision({ effect: 'deny', actions: [], practitioners: people.map(parseDid), categories, tags: labels.map(placeholder) });
   const { provision: written, notCovered, allShut } = labels.length ? await withTags(here, draft) : { provision: draft, notCovered: [], allShut: [] };
-  await commit(me, network, 'consent.exclude', { provision: written, emergency, patient: patient === me.did ? null : parseDid(patient), dated: null });
+  await excludeWithDelegates(here, written, emergency);
   return [notCovered.length > 0 && words('private.notCovered', { hospitals: names.hospitals(notCovered) }),
     allShut.length > 0 && words('private.allShut', { hospitals: names.hospitals(allShut) })].filter(Boolean);
 }
@@ -148,7 +149,7 @@ const setting = ({ here, update }, topic, wish) => doing(async (/** @type {HTMLE
   const kept = own.filter(({ emergency }) => wish === 'on' || wish === (emergency ? 'always' : 'exceptInEmergencies'));
   // The new exclusion comes first, so that the topic is never open in between.
   const notes = wish === 'off' || kept.length ? [] : await exclude(here, topic, wish === 'always');
-  for (const { consent } of own.filter((each) => !kept.includes(each))) await endExclusion(here.me, here.network, rawId(LETTERS.exclusion, consent));
+  await endExclusions(here, own.filter((each) => !kept.includes(each)));
   const consents = await consentsOf(here);
   update({ consents, asking: '' });
   const { isOn, isInEmergencies } = stateOf(topic, consents);

@@ -79,6 +79,7 @@ export default {
   'worklist.address': 'Anschrift',
   'worklist.agrees': 'Gleich: {traits}.',
   'worklist.differs': 'Verschieden: {traits}.',
+  'worklist.scans': 'Die Dateien: {records}',
   'worklist.records': 'Diese Einträge wurden zurückgezogen. Lassen Sie sie für die erste Person erneut senden: {records}',
   'worklist.trait.given_name': 'Vorname',
   'worklist.trait.family_name': 'Nachname',

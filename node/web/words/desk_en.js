@@ -79,6 +79,7 @@ export default {
   'worklist.address': 'Address',
   'worklist.agrees': 'The same: {traits}.',
   'worklist.differs': 'Different: {traits}.',
+  'worklist.scans': 'The files: {records}',
   'worklist.records': 'These records were withdrawn. Have them sent again for the first patient: {records}',
   'worklist.trait.given_name': 'given name',
   'worklist.trait.family_name': 'family name',

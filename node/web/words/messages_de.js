@@ -145,7 +145,7 @@ export default {
   'help.notice': 'Wie dieses Krankenhaus Ihre Daten nutzt (Datenschutzhinweise)',
   'help.noNotice': 'Fragen Sie am Empfang nach den Datenschutzhinweisen des Krankenhauses.',
   'hiding.title': 'Das verbergen?',
-  'hiding.from': 'Personal kann es dann über CareTrace nur noch im Notfall lesen. Wer Sie vertritt, kann es weiter lesen.',
+  'hiding.from': 'Personal kann es dann über CareTrace nur noch im Notfall lesen. Wer Sie vertritt, kann es nicht lesen.',
   'hiding.alsoTexts': 'Die Briefe und Nachrichten, aus denen es stammt, werden mit verborgen. Deren andere Einträge bleiben.',
   'hiding.alsoLater': 'Es wird auch in Briefen und Nachrichten dieses Krankenhauses verborgen, die es jetzt oder später aufführen. Personal kann sie nicht öffnen. Deren andere Einträge bleiben.',
   'hiding.notFound': 'Eine Erwähnung im Fließtext oder in einem Scan wird nicht gefunden. Ein anderes Krankenhaus kann es erneut festhalten.',

@@ -145,7 +145,7 @@ export default {
   'help.notice': 'How this hospital uses your data (privacy notice)',
   'help.noNotice': 'Ask at the desk for the hospital\'s privacy notice.',
   'hiding.title': 'Hide this?',
-  'hiding.from': 'Staff can then read it through CareTrace only in an emergency. People who act for you can still read it.',
+  'hiding.from': 'Staff can then read it through CareTrace only in an emergency. People who act for you cannot read it.',
   'hiding.alsoTexts': 'The letters and messages that it came from are hidden too. Their other entries stay.',
   'hiding.alsoLater': 'It is also hidden in that hospital’s letters and messages that list it, now or later. Staff cannot open those. Their other entries stay.',
   'hiding.notFound': 'A mention in plain text or a scan is not found. Another hospital may write it down again.',

@@ -1,3 +1,5 @@
+from itertools import count
+
 import pytest
 
 from caretrace.client.times import rfc3339_from_ms
@@ -6,6 +8,7 @@ from tests.support.operated_nodes import Operated
 pytestmark = pytest.mark.slow
 
 WAIT_MS = 7 * 24 * 3600 * 1000
+NOTES = count()
 
 
 @pytest.fixture
@@ -172,3 +175,55 @@ def test_a_daughter_ends_her_mothers_consent_from_a_wallet_with_her_own_key_only
 
     assert revoked.exit_code == 0, revoked.output
     assert network.ask("consent", "show", granted["consent"], "--node", "north")["status"] == "revoked"
+
+
+def hide_hiv(network: Operated, *options: str) -> str:
+    exclude = ("consent", "exclude", "--patient", "pia", "--sensitivity", "HIV", "--node", "north")
+    return network.ask(*exclude, *options)["exclusion"]
+
+
+def what_dora_reads(network: Operated) -> list[str]:
+    """Pia gets two new records, and Dora tries to read each."""
+    read = []
+    for label in ("HIV", "N"):
+        path = network.folder / "note.txt"
+        path.write_text(f"Note {next(NOTES)}.")
+        added = network.ask("record", "add", str(path), "--patient", "pia", "--sensitivity", label, "--node", "north")
+        get = ("record", "get", added["record"], "--as", "dora", "--purpose", "FAMRQT", "--node", "south")
+        if network.run(*get, "--out", str(network.folder / added["record"])).exit_code == 0:
+            read.append(label)
+    return read
+
+
+@pytest.mark.parametrize("is_delegate_first", [True, False])
+def test_nobody_includes_her_delegate_until_she_ends_the_exclusion(friends: Operated, is_delegate_first: bool) -> None:
+    if is_delegate_first:
+        delegate(friends, "read")
+    exclusion = hide_hiv(friends)
+    delegate(friends, "read", "consent")
+    assert what_dora_reads(friends) == ["N"]
+
+    friends.ask("consent", "end-exclusion", exclusion, "--as", "pia", "--node", "north")
+
+    assert what_dora_reads(friends) == ["HIV", "N"]
+
+
+def test_a_carer_whom_she_excepts_reads_everything_also_after_a_renewal(friends: Operated) -> None:
+    hide_hiv(friends)
+    appoint = ("patient", "delegate", "--to", "dora", "--scope", "read", "--until", "9d", "--as", "pia")
+    friends.ask(*appoint, "--with-hidden", "--node", "north")
+    hide_hiv(friends, "--emergency", "--except", "dora")
+
+    delegate(friends, "read")
+
+    assert what_dora_reads(friends) == ["HIV", "N"]
+
+
+def test_what_she_hides_from_her_delegate_by_name_outlasts_the_exclusion_of_everybody(friends: Operated) -> None:
+    delegate(friends, "read")
+    exclusion = hide_hiv(friends)
+    hide_hiv(friends, "--to", "dora")
+
+    friends.ask("consent", "end-exclusion", exclusion, "--as", "pia", "--node", "north")
+
+    assert what_dora_reads(friends) == ["N"]

@@ -9,6 +9,7 @@
 // but it is another thing, and stays when she unhides the letter.
 import { list, readable } from '../../js/fhir.js';
 import { actorsOf } from '../names.js';
+import { isCompanion } from '../sharing/companions.js';
 import { hiddenBy } from '../sharing/hidden.js';
 import { isDerived, originalOf } from '../summary/derived.js';
 import { grouped, unique } from '../summary/entries.js';
@@ -33,7 +34,8 @@ export const sourceOf = ({ resource }) => (resource && isDerived(resource) ? ori
 export const isText = ({ resource }) => !resource || ['DocumentReference', 'Composition', 'Binary'].includes(resource.resourceType);
 
 /** @type {(rule: Rule) => boolean} */
-export const hidesRecords = (rule) => rule.kind === 'exclusion' && rule.provision.records.length > 0 && hiddenBy({ ...rule, status: 'active' }).length > 0;
+export const hidesRecords = (rule) => rule.kind === 'exclusion' && rule.provision.records.length > 0 && !isCompanion(rule)
+  && hiddenBy({ ...rule, status: 'active' }).length > 0;
 
 /** @type {(id: string, read: Read) => string} */
 const current = (id, read) => read(id)?.record ?? id;

@@ -1,8 +1,7 @@
 // Unhides a letter or an entry. It ends that thing's own exclusions. Others that hide it too end only if she ticks them.
-import { LETTERS, rawId } from '../../js/bytes.js';
-import { endExclusion } from '../../js/ledger.js';
 import { listed, shortDay, words } from '../../words/words.js';
 import { named } from '../provisions.js';
+import { endExclusions } from '../sharing/companions.js';
 import { closeDialogs, doing, h, say, several } from '../view.js';
 
 /** @typedef {import('./hidden_things.js').Thing & { title: string }} Thing */
@@ -28,8 +27,7 @@ export function unhideForm(here, { own, others, topics = [], showResult }) {
     const rules = [...own, ...ticked].flatMap((thing) => thing.rules);
     if (!rules.length) return say(words('own.tickOne'), true);
     say(words('app.signing'));
-    // All are signed before the first answer, so the outbox has all of them if the connection breaks.
-    await Promise.all(rules.map(({ consent }) => endExclusion(here.me, here.network, rawId(LETTERS.exclusion, consent))));
+    await endExclusions(here, rules);
     closeDialogs();
     await showResult();
     const staying = [...others.filter((thing) => !ticked.includes(thing)).map((thing) => `${thing.title} (${hiddenFrom(here, thing)})`), ...topics];

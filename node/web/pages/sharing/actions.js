@@ -12,6 +12,7 @@ import { commit, finish, grant, knownHeight, provision as provisionOf, revoke } 
 import { restrict } from '../../js/restrictions.js';
 import { isStanding } from '../names.js';
 import { extendNewConsent } from '../own_charts.js';
+import { excludeWithDelegates } from './companions.js';
 import { pendingGrants } from './pending_grants.js';
 import { EVERYBODY, kindOf, recipientsOf } from './recipients.js';
 
@@ -34,9 +35,7 @@ const revokeAll = ({ me, network }, ids) => Promise.all([...new Set(ids)].map((i
  * @param {any} here
  * @param {object} denied the fields of the provision
  */
-export const exclude = ({ me, network, patient }, denied) => commit(me, network, 'consent.exclude', {
-  provision: provisionOf({ effect: 'deny', ...denied }), emergency: false, patient: patient === me.did ? null : parseDid(patient), dated: null,
-});
+export const exclude = (here, denied) => excludeWithDelegates(here, provisionOf({ effect: 'deny', ...denied }), false);
 
 /**
  * The recipient of a stop as the ledger names it.

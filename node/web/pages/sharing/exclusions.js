@@ -2,14 +2,14 @@
 //
 // Both are exclusions. A block names people or hospitals, and is ended by 'unblock'. One that names topics, kinds or
 // records (`hiddenBy`) is ended by 'unhide'. With `emergency`, an exclusion holds in an emergency too.
-import { LETTERS, parseDid, rawId } from '../../js/bytes.js';
-import { endExclusion } from '../../js/ledger.js';
+import { parseDid } from '../../js/bytes.js';
 import { listed, words } from '../../words/words.js';
 import { actorsOf, isToRead } from '../names.js';
 import { named, whose } from '../provisions.js';
 import { factList, smallPrint } from '../rows.js';
 import { h, say } from '../view.js';
 import { exclude } from './actions.js';
+import { endExclusions } from './companions.js';
 import { consequence } from './consequence.js';
 import { hiddenBy } from './hidden.js';
 import { kindOf, nameOf } from './recipients.js';
@@ -59,7 +59,7 @@ export function exclusionPart(here, list, exclusion) {
   if (exclusion.withheld) return h('p', { class: 'card apart exclusion' }, words('hidden.withheldHint'));
   const verb = hiddenBy(exclusion).length ? 'unhide' : 'unblock';
   async function end() {
-    await endExclusion(here.me, here.network, rawId(LETTERS.exclusion, consent));
+    await endExclusions(here, [exclusion]);
     await here.go('allowed');
     say(words(`ended.${verb}`));
   }

@@ -103,7 +103,7 @@ function taskCard(here, task, tasks, decide) {
     ${place && rivals.length > 1 ? html`<p>${words('worklist.rivals', { place, total: rivals.length, hospital: here.names.hospital(task.second?.member) })}</p>` : omitted}
     ${task.second || task.first.number ? sideBySide(here, task, [task.first, ...task.second ? [task.second] : []]) : html`<p class="ids">${task.first.patient}</p>`}
     ${traitsLine('worklist.agrees', task.agrees)} ${traitsLine('worklist.differs', task.differs)}
-    ${task.records.length ? html`<p class="ids">${words('worklist.records', { records: task.records.join(', ') })}</p>` : omitted}
+    ${task.records.length ? html`<p class="ids">${words(task.kind === 'scan' ? 'worklist.scans' : 'worklist.records', { records: task.records.join(', ') })}</p>` : omitted}
     ${task.code ? html`<div class="row"><button class="main show-letter" @click=${() => showLetter(here, task)}>${words('activation.show')}</button></div>` : omitted}
     ${task.unassigned ? assignmentForm(task, decide) : decisionButtons(here, task, decide)}
   </article>`;

@@ -9,6 +9,7 @@ from node.hospital.ehr import worklist
 from node.hospital.ehr.fhir import directory, sync
 from node.hospital.ehr.fhir.checks import check_name_and_birth_search
 from node.hospital.people.partial_refusals import KEPT_MAX
+from node.ledger.contracts.entries import PEOPLE
 from node.settings.config import EhrSettings
 from tests.support.mock_ehr import opt_out, outcome
 from tests.support.story import DAY_S
@@ -180,13 +181,13 @@ async def test_her_own_ward_is_refused_instead_of_shown_an_empty_chart_and_an_em
 async def test_a_refusal_with_limits_is_one_task_however_often_it_comes(north, south, form):
     connect(north, south)
     await state_choice(north, form, "L")
-    assert await admit_and_read(south, "first") == ["Penicillin"]
+    assert await admit_and_read(south, "first") == ["record.in_doubt"]
     await north.decide("refusal", "done")
 
     await state_choice(north, form, "L")
     await north.report("A01", "101")
 
-    assert await north.tasks() == []
+    assert (await north.tasks(), await south.see("901")) == ([], ["Penicillin"])
 
 
 OBJECTIONS = "/v1/patient-files/objections"
@@ -393,13 +394,29 @@ async def test_her_own_admission_makes_no_match_either_while_her_form_is_undecid
 
 
 @in_region
-async def test_an_undecided_form_takes_no_records_from_a_ward_that_has_her_match(north, south):
+async def test_an_undecided_form_pauses_the_reads_of_a_ward_that_has_her_match(north, south):
     connect(north, south, forms=FORMS)
     await admit_and_read(south, "first")
 
     await state_in_turn(north, "101", con("HIE OPT OUT", "Signed"))
 
-    assert await admit_and_read(south, "second") == ["Penicillin"]
+    assert await admit_and_read(south, "second") == ["record.in_doubt"]
+
+
+@in_region
+async def test_an_emergency_may_find_protected_patients_but_none_who_has_opted_out(north, south):
+    settings = {"protected_patients": "emergency", "opted_out_patients": "closed"}
+    north.start(source=EhrSettings(mllp="127.0.0.1:1", mllp_store=("ADT",), **settings))
+    people = {"Ada Berg": f"PD1{'|' * 12}Y", "Eve Quill": f"CON|1|001{'|' * 9}R"}
+    for mrn, (name, segment) in enumerate(people.items(), 101):
+        north.put_patient(str(mrn), name)
+        assert await north.send("A04", north.pid(str(mrn)), segment, "PV1|1|O", "AL1|1|DA|^Penicillin") == "AA"
+    await north.region.settle()
+
+    assert PEOPLE.get(north.region.chain.kept.state, north.chart("101")).newest_record
+    assert [await north.region.find_in_emergency(name, "1960-01-02") for name in people] == [[north.chart("101")], []]
+    await south.admit("901", "Ada Berg")
+    assert await south.see("901") == []
 
 
 @in_region

@@ -246,7 +246,7 @@ async def test_a_private_title_hides_all_but_the_allergy_until_a_person_rules_it
 
 @slow
 @pytest.mark.parametrize("how", ["by a person", "later", "by an earlier release"])
-async def test_a_label_that_somebody_has_set_or_relied_on_hides_the_allergy_too(town, how):
+async def test_a_label_that_somebody_has_set_or_relied_on_leaves_only_a_stand_in(town, how):
     if how == "later":
         await town.ingest(ccd(HEPARIN))
         await town.ingest(ccd(HEPARIN), "HIV")
@@ -260,7 +260,7 @@ async def test_a_label_that_somebody_has_set_or_relied_on_hides_the_allergy_too(
 
     await exclude_hiv(town)
 
-    assert await town.search(ALLERGY) == []
+    assert await town.search(ALLERGY) == [UNNAMED_SUBSTANCE]
 
 
 async def test_an_excluded_category_closes_no_fact_of_another_category(town):

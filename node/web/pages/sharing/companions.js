@@ -1,0 +1,79 @@
+// Lets an exclusion of everybody bind the patient's delegates too.
+//
+// Only an exclusion that names a delegate binds them. So one that names nobody gets a *companion*, which repeats it for
+// the delegates. A companion is recognised by its purposes, and ends when no exclusion needs it any more.
+// caretrace/client/companions.py does the same for the commands.
+import { isSameProvision, toSign } from '../../js/account.js';
+import { LETTERS, parseDid, rawId } from '../../js/bytes.js';
+import { commit, endExclusion } from '../../js/ledger.js';
+import { get, getAll } from '../../js/node.js';
+import { actorsOf, isStanding, isToRead } from '../names.js';
+
+/** @typedef {import('../../js/account.js').Rule} Rule */
+
+const PURPOSES = ['FAMRQT', 'PATRQT'];
+
+/** @type {(provision: any, practitioners: unknown[]) => any} */
+const companion = (provision, practitioners) => ({ ...provision, practitioners, actions: ['read'], purposes: PURPOSES });
+
+/** @type {(provision: any) => boolean} */
+const isAgainstEverybody = (provision) => !actorsOf(provision).length && isToRead(provision)
+  && (!provision.purposes.length || PURPOSES.some((each) => provision.purposes.includes(each)));
+
+/** @type {(rule: Rule) => boolean} */
+export const isCompanion = ({ provision }) => provision.practitioners.length > 0 && isSameProvision(provision, companion(provision, provision.practitioners));
+
+/** @type {(me: any, patient: string) => Promise<Rule[]>} */
+const exclusionsOf = async (me, patient) =>
+  (await getAll(me, '/v1/consents', { patient }, 'consents', 'before')).filter((/** @type {Rule} */ each) => each.kind === 'exclusion' && isStanding(each));
+
+/** @type {(here: any, provision: object, emergency: boolean) => Promise<unknown>} */
+const commitExclusion = ({ me, network, patient }, provision, emergency) =>
+  commit(me, network, 'consent.exclude', { provision, emergency, patient: patient === me.did ? null : parseDid(patient), dated: null });
+
+/**
+ * Commit an exclusion, and its companion if it needs one.
+ * @param {any} here
+ * @param {object} provision
+ * @param {boolean} emergency
+ */
+export async function excludeWithDelegates(here, provision, emergency) {
+  const { me, patient } = here;
+  const receipt = await commitExclusion(here, provision, emergency);
+  /** @type {{ delegates?: { delegate: string, attested_by: string[] }[] }} */
+  const { delegates = [] } = isAgainstEverybody(provision) ? await get(me, `/v1/people/${patient}`) : {};
+  // Only the patient excludes a guardian. In a chart that she has activated, her account is a delegate.
+  const others = delegates.filter(({ delegate, attested_by: by }) => delegate !== me.did && (patient === me.did || !by.length));
+  if (others.length) await commitExclusion(here, companion(provision, others.map(({ delegate }) => parseDid(delegate))), false);
+  return receipt;
+}
+
+/**
+ * Commit a companion of each of her exclusions of everybody, for one person.
+ * @param {any} here
+ * @param {Uint8Array} delegate
+ */
+export async function excludeNewDelegate(here, delegate) {
+  for (const { provision } of await exclusionsOf(here.me, here.me.did)) {
+    if (isAgainstEverybody(provision)) await commitExclusion({ ...here, patient: here.me.did }, companion(toSign(provision), [delegate]), false);
+  }
+}
+
+/**
+ * End some exclusions, and then the companions that none needs any more.
+ * @param {any} here
+ * @param {Rule[]} rules
+ */
+export async function endExclusions({ me, network }, rules) {
+  /** @type {(some: Rule[]) => Promise<unknown>} All are signed before the first answer, so the outbox has all of them. */
+  const end = (some) => Promise.all(some.map(({ consent }) => endExclusion(me, network, rawId(LETTERS.exclusion, consent))));
+  await end(rules);
+  for (const patient of new Set(rules.filter(({ provision }) => isAgainstEverybody(provision)).map((rule) => rule.patient))) {
+    const standing = await exclusionsOf(me, patient);
+    const needed = standing.map(({ provision }) => provision).filter(isAgainstEverybody);
+    /** @type {(rule: Rule) => boolean} */
+    const isNeeded = ({ provision }) => needed.some((each) => isSameProvision(provision, companion(each, provision.practitioners)));
+    // An excluded delegate cannot compare them.
+    if (!standing.some(({ withheld }) => withheld)) await end(standing.filter((each) => isCompanion(each) && !isNeeded(each)));
+  }
+}
