@@ -208,6 +208,21 @@ async def end_wrong_death(s: Scene) -> None:
     s.person.died_at = ""
 
 
+@event(when=_is_surely_in_bed, weight=2, alive=True)
+async def sign_unknown_form(s: Scene) -> None:
+    """{s.person} signs a form at {s.at} that looks like an opt-out, until the desk has read it"""
+    await _report(s, "A31", s.ehr.pid(s.person), f"CON|1|NEWS^Newsletter opt-out||{s.world.new_number()}{'|' * 7}A")
+    s.person.paused_at = s.at
+    await s.everybody_asks(RARE_MOMENT)
+    tasks = [each["task"] for each in (await s.desk("patient worklist"))["tasks"] if each["kind"] == "unknown_choice"]
+    s.judge.require(tasks, 6, "the worklist", f"it does not name the form of {s.person}")
+    for task in tasks:
+        await s.desk(f"patient worklist --end {task}")
+    s.person.paused_at = ""
+    # A restore would replay the message, and the desk would have to decide again.
+    await s.back_up()
+
+
 @event(when=_is_surely_in_bed, weight=3, alive=True)
 async def end_opt_out_of_ehr(s: Scene) -> None:
     """{s.person} opts out in the EHR of {s.at}. The desk ends that, and the EHR repeats the old form"""

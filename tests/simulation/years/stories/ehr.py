@@ -60,7 +60,8 @@ def resource_of(fact: Fact, patient_id: str) -> Json:
     if fact.comment:
         more["note"] = [{"text": f"Began with HIV therapy {fact.comment.now.marker}"}]
     if fact.now.labels:
-        more["meta"] = {"security": [{"system": f"{TERMS}/v3-ActCode", "code": each} for each in fact.now.labels]}
+        system = "urn:local" if "SENS" in fact.now.labels else f"{TERMS}/v3-ActCode"
+        more["meta"] = {"security": [{"system": system, "code": each} for each in fact.now.labels]}
     return entry(fact.kind, f"f{number}", f"finding {marker}", patient_id, **more)
 
 

@@ -10,6 +10,7 @@ from random import Random
 from tests.simulation.years.stories.regions import TWO_HOSPITALS, Region
 
 KINDS = ("AllergyIntolerance", "Condition", "Observation")
+DOUBTFUL_CODES = frozenset({"V", "SENS"})
 MARKER = r"\b[7-9][0-9]{2}\.5\b"
 """Each fact has a number of this form. As a laboratory value, its four digits survive de-identification."""
 
@@ -107,6 +108,8 @@ class Exclusion:
     label: str = ""
     record: Fact | None = None
     askers: tuple[Asker, ...] = ()
+    binds_relative: bool = False
+    """She has signed it herself against everybody, in the chart that the relative reads."""
     linked: tuple[tuple[str, str], ...] = ()
     """The DID and the exclusion of each linked chart that was closed with this one."""
 
@@ -161,6 +164,8 @@ class Person:
     """Until when a hospital reads after an outpatient visit or a discharge."""
     frozen_at: str = ""
     protected_at: str = ""
+    paused_at: str = ""
+    """The hospital whose desk has yet to read a form that may be an opt-out."""
     stays: dict[str, str] = field(default_factory=dict)
     """The PV1 segment of the last admission."""
     reviews: set[str] = field(default_factory=set)
@@ -262,10 +267,21 @@ class Person:
             return f"{self.protected_at} protects {self}"
         if fact.hospital in self.objections:
             return f"{self} has objected at {fact.hospital}"
-        if asker is Asker.RELATIVE or not self.exclusions_reach(fact.hospital):
+        if asker in ADMITTING and self.is_in_doubt(asker, fact, version):
+            return "it is in doubt, and only a treatment permits it"
+        if asker is Asker.RELATIVE:
+            binding = (each for each in self.exclusions if each.binds_relative and fact.hospital == self.home)
+            return next((f"{self} has excluded {each}" for each in binding if each.covers(asker, fact, version)), "")
+        if not self.exclusions_reach(fact.hospital):
             return ""
         binding = (each for each in self.exclusions if each.in_emergencies or asker is not Asker.RESCUER)
         return next((f"{self} has excluded {each}" for each in binding if each.covers(asker, fact, version)), "")
+
+    def is_in_doubt(self, asker: Asker, fact: Fact, version: Version) -> bool:
+        """Tell whether a fact's hospital withholds it from the treatment of another one's physician."""
+        has_code = fact.kind != "AllergyIntolerance" and not DOUBTFUL_CODES.isdisjoint(version.labels)
+        is_other_ward = asker in WARDS.values() and asker is not WARDS[fact.hospital]
+        return is_other_ward and (has_code or fact.hospital == self.paused_at)
 
     def is_open(self, asker: Asker, fact: Fact) -> bool:
         """Tell whether somebody has a clear right to one of this person's facts."""

@@ -45,6 +45,8 @@ def obstacles_to_fact(world: World, fact: Fact, asker: Asker) -> Iterator[str]:
     if asker in (Asker.CLINIC, Asker.SPECIALIST):
         yield from obstacles_to_chart(world, person, ADMITTING[asker], "")
     yield from _doubts_about_exclusions(world, fact, asker)
+    if person.is_in_doubt(asker, fact, fact.now) and not (asker is Asker.PHYSICIAN and _consent_covers(person, fact)):
+        yield "it is in doubt, and only a treatment permits it"
     yield from _opt_outs_elsewhere(person, fact.hospital, asker)
     if fact.awaits_move and fact.is_only_in_duplicate and asker not in (*ADMITTING, Asker.RESCUER):
         yield "the desk has not moved it from a merged duplicate yet"
@@ -58,6 +60,19 @@ def obstacles_to_fact(world: World, fact: Fact, asker: Asker) -> Iterator[str]:
         yield "it is newer than the backup that was restored"
     if asker is Asker.STUDY and person.has_left(person.home):
         yield "only the person's present hospital can open their research rule"
+
+
+def _causes_of_doubt(world: World, person: Person, hospital: str, asker: Asker) -> Iterator[str]:
+    """Their gap does not say which kinds are missing, and an earlier version counts too."""
+    if hospital == person.paused_at and asker is not WARDS[hospital]:
+        yield "the desk has yet to read a form"
+    for fact in (each for each in world.facts if each.hospital == hospital):
+        if any(each.owner is person and person.is_in_doubt(asker, fact, each) for each in fact.versions):
+            yield "an entry has a code that puts it in doubt"
+
+
+def _consent_covers(person: Person, fact: Fact) -> bool:
+    return bool(person.consent) and [*person.keys] == [fact.hospital] and not person.undecided
 
 
 def _opt_outs_elsewhere(person: Person, hospital: str, asker: Asker) -> Iterator[str]:
@@ -119,6 +134,7 @@ def obstacles_behind_gap(
         yield from _obstacles_to_second_chart(world, person, asker)
     if person.undecided & {asker, hospital} or hospital in person.objections:
         yield "the person has stopped the copying"
+    yield from (each for each in _causes_of_doubt(world, person, hospital, asker) if cause in DOUBTS)
     if person.exclusions and hospital != person.home and cause in DOUBTS:
         yield UNREADABLE_TOPIC
     yield from (each for each in _opt_outs_elsewhere(person, hospital, asker) if cause in DOUBTS)

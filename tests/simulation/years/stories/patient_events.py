@@ -140,7 +140,8 @@ async def revoke(s: Scene) -> None:
 async def exclude(s: Scene, options: str, **scope: object) -> None:
     always = s.maybe("also in emergencies")
     made = await s.choose(f"consent exclude --patient {s.key.did} {options} {'--emergency' * always}")
-    s.person.exclusions.append(Exclusion(made["exclusion"], always, **scope))
+    binds_relative = "askers" not in scope and not s.person.is_child and len(s.person.keys) == 1
+    s.person.exclusions.append(Exclusion(made["exclusion"], always, binds_relative=binds_relative, **scope))
 
 
 @event(when=lambda s: s.key, weight=3)

@@ -56,6 +56,14 @@ async def label_entry(s: Scene) -> None:
     await _publish(s, s.entry)
 
 
+@event(when=lambda s: s.has_fhir and not s.person.is_child, weight=2)
+async def add_restricted_entry(s: Scene) -> None:
+    """The EHR of {s.at} gets a new diagnosis of {s.person}, with a code that puts it in doubt"""
+    fact = s.world.add_fact(s.person, s.at, "Condition", ("SENS" if s.maybe("a local one") else "V",), s.now_s)
+    s.remarks.insert(0, fact.now.marker)
+    await _publish(s, fact)
+
+
 @event(when=_is_movable)
 async def move_entry(s: Scene) -> None:
     """The EHR of {s.at} moves {s.entry} from {s.person} to {s.other}"""
