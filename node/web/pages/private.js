@@ -19,12 +19,16 @@ import { doing, focusQuestion, question, say, troubleWords } from './view.js';
  * @typedef {import('./topics.js').Topic} Topic
  * @typedef {{ record: string, custodian: string, category: string, topics: string[] }} SensitiveRecord
  * @typedef {{ records: SensitiveRecord[], not_covered: string[], incomplete?: import('./gaps.js').Gap[] }} Preview
- * @typedef {{ consents: any[], preview: Preview | null, asking: string }} State `asking` is the id of the button that waits for a confirmation.
+ * @typedef {{ consents: any[], preview: Preview | null, asking: string, version: number }} State `asking` is the id of the button that waits for a confirmation.
  * @typedef {{ here: any, records: SensitiveRecord[] | null, state: State, update: (changes: Partial<State>) => void }} Page
  */
 
 // A protocol version. On an older network, the page names one more limit.
 const OWN_KEYS_SINCE = 3;
+const GENETICS_IN_EMERGENCIES_SINCE = 9;
+
+/** @type {(state: State, topic: Topic) => boolean} */
+const mayOpenInEmergencies = ({ version }, { categories }) => !categories.length || version >= GENETICS_IN_EMERGENCIES_SINCE;
 
 /** @param {any} here */
 export async function show(here) {
@@ -43,7 +47,7 @@ export async function show(here) {
       ${preview?.not_covered.length ? alarm(words('private.notCovered', { hospitals: names.hospitals(preview.not_covered) })) : omitted}
       ${unnamed.length ? alarm(words('private.unnamed')) : omitted}
       ${otherChartsWarning(here, elsewhere, preview)}
-      ${topicList(here, { consents, preview, asking: '' })}
+      ${topicList(here, { consents, preview, asking: '', version: protocol.version })}
       ${isOwnHospital ? omitted : html`<p class="soft" id="no-preview">${words('private.previewElsewhere', { hospital })}</p>`}
     </div>
     <section class="card tight part" id="limits">
@@ -141,7 +145,7 @@ export async function exclude(here, { labels, categories }, emergency, people = 
  * @param {Topic} topic
  * @param {'on' | 'off' | 'always' | 'exceptInEmergencies'} wish
  */
-const setting = ({ here, update }, topic, wish) => doing(async (/** @type {HTMLElement} */ button) => {
+const setting = ({ here, state, update }, topic, wish) => doing(async (/** @type {HTMLElement} */ button) => {
   const place = button.closest('li');
   say(words('app.signing'));
   // Another device may have changed it since this page was drawn.
@@ -155,7 +159,7 @@ const setting = ({ here, update }, topic, wish) => doing(async (/** @type {HTMLE
   const { isOn, isInEmergencies } = stateOf(topic, consents);
   const toggle = /** @type {HTMLElement} */ (place?.querySelector('.switch'));
   if (!button.isConnected) toggle.focus();
-  const result = !isOn ? 'private.off' : isInEmergencies && !topic.categories.length ? 'private.onAlways' : 'private.on';
+  const result = !isOn ? 'private.off' : isInEmergencies && mayOpenInEmergencies(state, topic) ? 'private.onAlways' : 'private.on';
   say([words(result), ...notes].join(' '), notes.length > 0, toggle);
 });
 
@@ -194,11 +198,11 @@ function row(page, topic) {
   const [id, emergencyId] = [`topic-${topic.name}`, `emergency-${topic.name}`];
   const flip = isFixed ? null : isOn ? askingFirst(page, id) : setting(page, topic, 'on');
   const records = page.records && recordsOf(topic, page.records);
-  // No emergency opens genetic results.
-  const hasChoice = isOn && !isFixed && !topic.categories.length;
+  const hasChoice = isOn && !isFixed && mayOpenInEmergencies(page.state, topic);
+  const hint = mayOpenInEmergencies(page.state, topic) ? `topicHint.${topic.name}` : 'private.noEmergency';
   return html`<li data-topic=${topic.name}>
     <button class="switch" id=${id} role="switch" aria-checked=${String(isOn)} aria-disabled=${String(isFixed)} @click=${flip}>
-      <span><strong>${words(`topic.${topic.name}`)}</strong><small>${words(`topicHint.${topic.name}`)}</small></span>
+      <span><strong>${words(`topic.${topic.name}`)}</strong><small>${words(hint)}</small></span>
     </button>
     ${confirmation(page, id, words('private.offQuestion'), words('private.offSure'), setting(page, topic, 'off'))}
     ${isFixed || isPartly ? html`<p class="soft">${words(isFixed ? 'private.fixed' : 'private.partly')} <a href="#allowed">${words('private.back')}</a></p>` : omitted}

@@ -22,8 +22,7 @@ def test_a_backup_from_before_todays_keys_comes_back_with_its_vote(tmp_path_fact
         shutil.rmtree(home)
         restore = ("restore", backups, "--key", key, "--organisation-key", cold, *own)
 
-        refused = network.refusal(*restore, exit_code=3)
-        assert refused["diagnosis"] == "own_keys_replaced"
+        assert network.ask(*restore, exit_code=3)["diagnosis"] == "own_keys_replaced"
         card = str(home / "new-card.json")
         network.ask("members", "rekey", "--card", card, "--out", keys, "--node", "south")
         network.ask("members", "sign", keys, "--card", card, "--key", cold, "--yes")
