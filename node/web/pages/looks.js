@@ -167,7 +167,8 @@ export function findings(results) {
 
 /** The node writes the lines of the desk and of privacy officers in English. Other sources' texts stay as they are. */
 export function inWords(text, source, wording = 'office') {
-  const key = [wording, 'office'].map((each) => `${each}.${text?.split(' ').at(-1)}`).find(hasWords);
+  const last = text?.split(' ').at(-1);
+  const key = [wording === 'shown' ? `shown.${last}` : '', `office.${last}`].find(hasWords);
   return source?.endsWith('caretrace-offices') && key ? words(key) : text;
 }
 

@@ -13,10 +13,10 @@ const COLUMNS = ['name', 'birth_date', 'address', 'numbers', 'did', 'first', 'la
 const ROWS_MAX = 5000;
 
 const cellsOf = (row) => ({
-  ...row, numbers: [...new Set(row.numbers.map(mrnValue))], kinds: kindWords(row.kinds), explained: row.explained === null ? '' : words(`affected.${row.explained}`),
+  ...row, numbers: [...new Set(row.numbers.map(mrnValue))], kinds: kindWords(row.kinds), explained: row.explained === null ? '' : words(`breach.column.${row.explained}`),
 });
 export const spreadsheet = (rows) =>
-  encodeSpreadsheet([COLUMNS.map((name) => words(`affected.${name}`)), ...rows.map(cellsOf).map((row) => COLUMNS.map((name) => row[name]))]);
+  encodeSpreadsheet([COLUMNS.map((name) => words(`breach.column.${name}`)), ...rows.map(cellsOf).map((row) => COLUMNS.map((name) => row[name]))]);
 
 export function show(here) {
   const place = h('div', { id: 'found' });
