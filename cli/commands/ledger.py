@@ -291,11 +291,7 @@ def verify_ledger_folder(data: Path, genesis: Path) -> LedgerReport:
         with chown_new_files_to_owner(data / LEDGER_FOLDER), Progress("verified", "blocks") as progress:
             found = stored_ledger.verify_stopped_node_ledger(data, content, progress.tell)
     except stored_ledger.LedgerInspectionError as error:
-        hint = (
-            "its node is running: use caretrace ledger verify without --data"
-            if error.code == "database.locked"
-            else None
-        )
+        hint = "its node is running: leave --data out" if error.code == "database.locked" else None
         raise CareTraceError(error.code, str(error), hint=hint) from None
     bad = found.first_bad
     finding = UNSET if bad is None else LedgerDamage(height=bad.height, area=bad.area, why=bad.why)

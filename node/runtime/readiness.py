@@ -63,7 +63,7 @@ class NodeReadiness:
         """Return the faults for which this node cannot serve now; empty if it is ready."""
         # Without its token the node neither votes nor connects, so the faults of consensus would only mislead.
         token = self._node.token_watch.problem
-        faults = [self._fault("vault_down", token)] if token else [*self._consensus_faults(), *self._lag_faults()]
+        faults = [self._fault("token_down", token)] if token else [*self._consensus_faults(), *self._lag_faults()]
         stalled_s = self._replica.driver.stalled_s
         if not faults and stalled_s > STALLED_S_MAX:
             # A non-voting node is also connected, and may not report that it does not vote.

@@ -18,7 +18,7 @@ from caretrace.protocol.genesis import GENESIS_BYTES_MAX, Genesis, GenesisError,
 from node.settings.config import Config
 from node.settings.home import Home
 
-PROVE_APPOINTED = "if the node's keys are appointed, another member proves it: caretrace members rekey --appointed"
+PROVE_APPOINTED = "if the node's keys are appointed, another member proves it: caretrace members rekey --appointed FILE"
 _CARD_BYTES_MAX = 16 * 1024
 _Key = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{64}\Z")]
 
@@ -131,7 +131,7 @@ def check_membership(home: Home, config: Config, keys: KeyFile) -> None:
         hint = "finish it: caretrace members rekey" if home.next_key_file.exists() else PROVE_APPOINTED
         if not appointed and _is_new(home, config, keys):
             hint = (
-                f"have them appointed: send {home.card_file} to another member for caretrace members rekey --card "
+                f"have them appointed: send {home.card_file} to another member for caretrace members rekey --card FILE "
                 "(docs/operating/restore.md); or caretrace members recover apply"
             )
         raise CareTraceError("member.keys_differ", f"the keys in {home.key_file} are not those {stated}", hint=hint)

@@ -34,6 +34,7 @@ NEEDS_NO_ENTRY = {
     "node/runtime/ledger_copy.py": "the ledger",
     "node/runtime/replica.py": "each heartbeat records keys/",
     "node/runtime/supervision.py": "a file of run/",
+    "node/runtime/token_watch.py": "a file of run/",
     "node/runtime/vaults.py": "moves the store",
 }
 

@@ -7,6 +7,8 @@ from collections.abc import Iterator
 import pytest
 
 from caretrace.client.errors import CareTraceError
+from caretrace.keys.hardware_token import TokenKey, TokenUri
+from caretrace.keys.keyfile import create_key_file, load_key_file
 from node.settings.home import Home
 from tests.support.founding import cold_key, found
 from tests.support.running_network import RunningNetwork, remove, until
@@ -53,7 +55,7 @@ def token_fault(network: RunningNetwork) -> str:
         conditions = network.status("north")["conditions"]
     except CareTraceError:
         return ""
-    return "".join(each["text"] for each in conditions if each["code"] == "vault_down")
+    return "".join(each["text"] for each in conditions if each["code"] == "token_down")
 
 
 def show_that_it_votes_and_serves(network: RunningNetwork, name: str = "north") -> None:
@@ -113,7 +115,7 @@ def test_it_signs_an_invite_and_a_proposal(network, hsm, tmp_path):
     network.ask("members", "propose", "regulator", "west", "--key", hsm.uri("organisation"), "--node", "north")
 
     assert invite["inviter"] == "north"
-    assert "north" in [each["proposer"] for each in network.ask("members", "proposals")["proposals"]]
+    assert [each["approvals"] for each in network.ask("members", "proposals", "--node", "north")["proposals"]] == [1]
 
 
 @pytest.mark.long
@@ -147,3 +149,30 @@ def test_rekey_moves_a_running_hospital_into_its_token(network, hsm):
 
     assert in_token(network, "east") == {"node", "service"}
     show_that_it_votes_and_serves(network, "east")
+
+
+@pytest.mark.long
+def test_a_hospital_whose_token_is_lost_gets_keys_in_a_file_through_another_member(network, hsm, tmp_path):
+    home = Home(network.place("south").home)
+    here = ("--home", str(home.path))
+    cold = ("--key", cold_key(network, "south"))
+    keys, receipt, epochs = (str(tmp_path / name) for name in ("keys.json", "south.receipt", "epochs.bin"))
+    # South has founded with files. Keys in a token that is gone, under the same public keys, stand for a lost token.
+    network.kill("south")
+    old = load_key_file(home.key_file)
+    gone = {name: TokenKey(TokenUri.parse(hsm.uri(name, "gone")), old.public[name]) for name in ("node", "service")}
+    secrets = old.open_secrets(None) | gone
+    home.key_file.unlink()
+    create_key_file(home.key_file, "node", secrets, None)
+
+    card = network.ask("members", "rekey", "--new-card", "--no-token", *here)["card"]
+    network.ask("members", "rekey", "--card", card, "--out", keys, "--node", "west")
+    network.ask("members", "sign", keys, "--card", card, *cold, "--yes")
+    network.ask("members", "send", keys, "--node", "west")
+    network.ask("receipt", "state", "member", "south", "--out", receipt, "--node", "west")
+    network.ask("ledger", "export", "--epochs", "--out", epochs, "--node", "west")
+    network.ask("members", "rekey", "--appointed", receipt, "--epochs", epochs, *here)
+    network.start("south")
+
+    assert in_token(network, "south") == set()
+    show_that_it_votes_and_serves(network, "south")

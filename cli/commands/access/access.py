@@ -154,7 +154,7 @@ def _describe_matched_charts(session: Session, chart: str) -> list[str]:
     matches = fetch_matches(session, chart)
     notes = []
     for match in matches.linked:
-        command = " ".join(["caretrace access list --patient", match.patient, *session.locator.options])
+        command = " ".join([f"caretrace access list --patient {match.patient}", *session.locator.options])
         notes.append(f"this list leaves out the matched chart at {match.member}: {command}")
     return notes + [f"{member} has not said whether it has a matched chart" for member in matches.unanswered]
 

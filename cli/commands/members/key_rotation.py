@@ -102,6 +102,7 @@ class _Member(msgspec.Struct, array_like=True):
 @click.option("--card", metavar="FILE", type=INPUT, help="The card of another member's new home. Requires --out.")
 @token_option
 @click.option("--no-token", is_flag=True, help="Make the new keys in a file, although the old ones are in a token.")
+@click.option("--new-card", is_flag=True, help="Only make the keys and their card, for a node that cannot connect.")
 @key_option
 @out_option
 @organisation_passphrase_option
@@ -124,6 +125,7 @@ def rotate_node_keys(
     card: Path | None,
     token: TokenUri | None,
     no_token: bool,
+    new_card: bool,
     key_file: Path | None,
     out: Path | None,
     organisation_passphrase_file: Path | None,
@@ -153,14 +155,16 @@ def rotate_node_keys(
         return _draft_rotation(session, load_card(card), out, force=force)
     home = Home(folder_of) if folder_of else home_of_node(session)
     name = load_config(home, os.environ).name
+    token = token or (None if no_token else token_of(home))
+    own = _node_passphrases(session, home, node_passphrase_file)
+    if new_card:
+        return _describe_new_card(prepare_keys_and_card(home, name, own, token))
     signer = MemberSigningOptions.from_options(key_file, out, organisation_passphrase_file)
     proven = _proven(home, name, appointed, epochs) if appointed else None
     is_interrupted = home.next_key_file.exists()
     if not is_interrupted and not proven:
         signer.require_enough(name, 1)
     is_at_work = proven and not is_interrupted  # The home has lost its record that these keys are appointed.
-    token = token or (None if no_token or proven else token_of(home))
-    own = _node_passphrases(session, home, node_passphrase_file)
     fresh = load_key_file(home.key_file) if is_at_work else _fresh_keys(home, name, kinds or _KINDS, own, token)
     # It stays None until the checks have passed. Then it has the keys that the ledger lacks, which may be none.
     changed = None
@@ -200,6 +204,11 @@ def _draft_rotation(session: Session, card: MemberCard, out: Path, *, force: boo
     return drafted.followed_by(f"\nSend the file to {card.name}. It adds --card with its own card to that command.")
 
 
+def _describe_new_card(card: Path) -> CommandResult:
+    step = "Another member submits them: docs/operating/hardware-keys.md, If the token is lost"
+    return CommandResult({"card": str(card)}, str(card)).with_sentence(f"{card} has the new public keys.", step)
+
+
 def _node_passphrases(session: Session, home: Home, file: Path | None) -> CliPassphraseSource:
     assert isinstance(session.passphrases, CliPassphraseSource), "a command can ask for a new passphrase"
     own = node_passphrases(home, CliPassphraseSource(file))
@@ -232,16 +241,17 @@ def _fresh_keys(
     """Return the keys to appoint: those of an interrupted command, or new ones."""
     if home.next_key_file.exists():
         return load_key_file(home.next_key_file)
-    made = new_node_keys(token, kinds)
     try:
         old = load_key_file(home.key_file)
     except KeyFileMissingError:
         if set(kinds) != set(_KINDS):
             raise
         passphrase = passphrases.choose(f"the node {name}")
+        made = new_node_keys(token)
         with run_as_home_owner(home.path):
             return create_key_file(home.next_key_file, "node", made, passphrase)
     (secrets,), passphrase = passphrases.open_together([old], f"the node {name}")
+    made = new_node_keys(token, kinds)
     with run_as_home_owner(home.path):
         if "encryption" in kinds:
             _retire_encryption_key(home, old, secrets["encryption"], passphrase)
@@ -255,14 +265,21 @@ def _retire_encryption_key(home: Home, keys: KeyFile, secret: bytes, passphrase:
 
 
 def prepare_keys_after_restore(home: Home, name: str, passphrases: CliPassphraseSource) -> Path:
-    """Create new keys beside a restored home's old ones, unless an earlier call has. Return their card."""
+    """Prepare new keys for a restored home, in its token if it has one. Return their card."""
+    return prepare_keys_and_card(home, name, passphrases, token_of(home))
+
+
+def prepare_keys_and_card(home: Home, name: str, passphrases: CliPassphraseSource, token: TokenUri | None) -> Path:
+    """Create new keys beside a home's old ones, unless an earlier call has. Return their card."""
     if home.next_key_file.exists() and not home.next_card_file.exists():
         # These came with the backup. The lost machine may have voted with them since.
         pending = load_key_file(home.next_key_file)
         (secrets,), passphrase = passphrases.open_together([pending], f"the node {name}")
         _retire_encryption_key(home, pending, secrets["encryption"], passphrase)
         home.next_key_file.unlink()
-    write_card_with_keys(home, _fresh_keys(home, name, _KINDS, passphrases, token_of(home)), home.next_card_file)
+    fresh = _fresh_keys(home, name, _KINDS, passphrases, token)
+    with run_as_home_owner(home.path):
+        write_card_with_keys(home, fresh, home.next_card_file)
     return home.next_card_file
 
 

@@ -345,7 +345,14 @@ class StatedPatientIdentity:
 
 
 def verify_patient_identity(
-    session: Session, patient: str, who: str, bundle: StatedPatientIdentity, confirm: str | None, *, keep: bool
+    session: Session,
+    patient: str,
+    who: str,
+    bundle: StatedPatientIdentity,
+    confirm: str | None,
+    *,
+    keep: bool,
+    may_ask: bool = True,
 ) -> PatientMatchResult:
     """Check that the file is about the right patient, and store their MRNs.
 
@@ -363,7 +370,8 @@ def verify_patient_identity(
     if not mrns:
         # The ledger knows whose DID it is, so this hospital need not remember that.
         is_confirmed = is_confirmed or f"{URI_SYSTEM}|{patient}" in bundle.numbers
-        is_confirmed = is_confirmed or (keep and _confirm_patient(who, bundle, f"it does not have the DID of {who}"))
+        warning = f"it does not have the DID of {who}"
+        is_confirmed = is_confirmed or (keep and _confirm_patient(who, bundle, warning, may_ask=may_ask))
         return PatientMatchResult([], is_unconfirmed=not is_confirmed)
     try:
         if bundle.merged_ids and not is_confirmed:
@@ -378,7 +386,7 @@ def verify_patient_identity(
         if error.code != "patient.unconfirmed":
             error.message = f"{error.message}: it is about {bundle.person}, not about {who}"
             raise
-        is_confirmed = _confirm_patient(who, bundle, error.message, may_ask=keep)
+        is_confirmed = _confirm_patient(who, bundle, error.message, may_ask=keep and may_ask)
         standing = _compare_mrns(session, patient, mrns, is_confirmed=True).standing
     if not keep:
         return PatientMatchResult([], is_unconfirmed=standing != "known" and not is_confirmed)
@@ -386,7 +394,7 @@ def verify_patient_identity(
     if standing != "known":
         notes.append(f"the file is about {bundle.person}; this hospital now knows {who} by that")
         warning = "" if standing == "first" else f"this hospital has other MRNs of {who}"
-        is_confirmed = is_confirmed or _confirm_patient(who, bundle, warning)
+        is_confirmed = is_confirmed or _confirm_patient(who, bundle, warning, may_ask=may_ask)
         if not is_confirmed:
             notes.append(
                 f"nobody has confirmed that this is {who}; add --confirm {_mrn_to_confirm(bundle)} to confirm it"
@@ -416,7 +424,7 @@ def _compare_mrns(
     )
 
 
-def _confirm_patient(who: str, bundle: StatedPatientIdentity, warning: str, *, may_ask: bool = True) -> bool:
+def _confirm_patient(who: str, bundle: StatedPatientIdentity, warning: str, *, may_ask: bool) -> bool:
     """Ask at a terminal; return whether somebody has confirmed who the patient is.
 
     Without a ``warning``, a script needs no confirmation. With one, it has to name the MRN.

@@ -310,10 +310,17 @@ def _research_rule_notes(session: Session, patient: str) -> list[str]:
 )
 @click.option("--until", "until_s", type=END, required=True, help="Until when.")
 @click.option("--with-hidden", is_flag=True, help="Let them also see and share what you have hidden from everybody.")
+@click.option("--yes", is_flag=True, help="Do not ask. Without --with-hidden, that stays hidden from them.")
 @patient_signer_option("The patient.  [the only key]")
 @with_transaction_session
 def appoint_delegate(
-    session: Session, delegate_name: str, scopes: tuple[str, ...], until_s: int, with_hidden: bool, who: str | None
+    session: Session,
+    delegate_name: str,
+    scopes: tuple[str, ...],
+    until_s: int,
+    with_hidden: bool,
+    yes: bool,
+    who: str | None,
 ) -> CommandResult:
     """Let somebody act for a patient: a parent for a child, a daughter for her father.
 
@@ -326,20 +333,20 @@ def appoint_delegate(
     )
     key = session.only_key(who)
     # These come first, so that the delegate never sees it in between.
-    exclusions = [] if with_hidden else _hide_from_new_delegate(session, key, arguments.delegate)
+    exclusions = [] if with_hidden else _hide_from_new_delegate(session, key, arguments.delegate, yes=yes)
     if exclusions:
         session.feedback.note(f"what you hide from everybody is hidden from them too, by: {', '.join(exclusions)}")
     return submit_payload(session, key, "identity.delegate", arguments, _delegated)
 
 
-def _hide_from_new_delegate(session: Session, key: Key, delegate: bytes) -> list[str]:
+def _hide_from_new_delegate(session: Session, key: Key, delegate: bytes, *, yes: bool) -> list[str]:
     """A renewal keeps what she has chosen."""
     known = call_operation(session, PERSON, PersonQuestion(encode_did(key.did)))[0].delegates or []
     if delegate in {key.did, *(parse_did(each.delegate) for each in known)}:
         return []
     hidden = exclusions_of_everybody(session, key.did)
     question = "You hide records from everybody. A carer may need them, such as medicines. May this person see them?"
-    if hidden and should_confirm(yes=False) and confirm(question):
+    if hidden and should_confirm(yes=yes) and confirm(question):
         return []
     return exclude_new_delegate(session, key, hidden, delegate)
 

@@ -184,13 +184,13 @@ def _second_step(session: Session, key: Key, patient: str, new_key: str) -> str:
     under_way = found.under_way if found else []
     others = {each.started_by for each in under_way if each.new_key == parse_did(new_key).hex()}
     others.discard(encode_did(key.did))
-    confirm = f"caretrace patient recover confirm {patient} --new-key {new_key} --as"
+    confirm = f"caretrace patient recover confirm {patient} --new-key {new_key}"
     if others:
         who = " and ".join(map(session.wallet.shown, sorted(others)))
-        return f"{who} named this key before you. The seven days begin once you confirm it: {confirm} {key.name}"
+        return f"{who} named this key before you. The seven days begin once you confirm it: {confirm} --as {key.name}"
     if found and found.desk:
-        return f"now the desk of {found.desk} confirms this key, or a person from another hospital: {confirm} NAME"
-    return f"now a second person, from another hospital, confirms this key: {confirm} NAME"
+        return f"now the desk of {found.desk} confirms this key, or a person from another hospital: {confirm} --as NAME"
+    return f"now a second person, from another hospital, confirms this key: {confirm} --as NAME"
 
 
 @recover.command(

@@ -138,6 +138,7 @@ class _Sending(NamedTuple):
 @click.argument("path", metavar="BUNDLE", type=click.Path(path_type=Path, exists=True))
 @click.option("--patient", "who", metavar="PATIENT", required=True, help="Name, DID or MRN.")
 @click.option("--confirm", metavar="MRN", help="The patient's MRN or id in the file: confirms who they are.")
+@click.option("--yes", is_flag=True, help="Do not ask. A file about another person then needs --confirm.")
 @click.option("--dry-run", is_flag=True, help="Show how each record would be classified; store nothing.")
 @click.option("--system", metavar="NAME", help="The system or program that made the file.  [import]")
 @click.option("--answer", "answers", metavar="ENTRY=RECORD", multiple=True, help="Answer a question: 7=r-… or 7=new.")
@@ -149,6 +150,7 @@ def import_bundle(
     path: Path,
     who: str,
     confirm: str | None,
+    yes: bool,
     dry_run: bool,
     system: str | None,
     answers: tuple[str, ...],
@@ -180,7 +182,7 @@ def import_bundle(
     sending = _Sending(
         query, dict(_parse_answer(session, each, len(bundle.resources) + len(bundle.withdrawn)) for each in answers)
     )
-    compared = verify_patient_identity(session, patient, who, bundle, confirm, keep=not dry_run)
+    compared = verify_patient_identity(session, patient, who, bundle, confirm, keep=not dry_run, may_ask=not yes)
     query["number"] = compared.numbers
     notes = [*bundle.notes, *compared.notes]
     left_out = sorted({label for resource in bundle.resources for label in resource.left_out})

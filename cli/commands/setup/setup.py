@@ -53,9 +53,10 @@ from cli.founding.new_member import await_readiness, session_for_home
 from cli.home import format_home_option, running_pid
 from cli.lifecycle import START_S, restart_gateway, restart_node
 from cli.options import FOLDER, Function, with_options
+from cli.passphrases import CliPassphraseSource
 from cli.preflight import Risk, Severity, find_stop_risks, force_option, warn_or_refuse_on_risks
 from cli.prompts import print_status
-from cli.service import BackgroundProcess, home_and_service, is_in_container
+from cli.service import BackgroundProcess, home_and_service, is_in_container, node_arguments, node_passphrases
 from cli.summary import StatusMark, Summary
 from node.hospital.backup.second_place import lacks_second_place
 from node.hospital.backup.sets import BackupError
@@ -173,7 +174,9 @@ def _answers(function: Function) -> Function:
 )
 @click.argument("part", metavar="[address|login|ehr|hl7|audit|backup]", type=click.Choice(list(_PARTS)), required=False)
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
-@click.option("--unattended", is_flag=True, help="Ask nothing, and set up each part that has an option.")
+@click.option(
+    "--unattended", "--yes", "unattended", is_flag=True, help="Ask nothing, and set up each part that has an option."
+)
 @force_option
 @_answers
 def run_setup_wizard(
@@ -320,7 +323,9 @@ def _needs_network(run: SetupWizard) -> bool:
 
 def _start_node(run: SetupWizard, arguments: list[str]) -> list[DiagnosticFinding]:
     try:
-        restart_node(run.home, run.service, arguments)
+        # The passphrase may be in another file than at the last start.
+        stored = None if run.service else node_passphrases(run.home, CliPassphraseSource()).file
+        restart_node(run.home, run.service, node_arguments(run.home, stored, heals="--no-heal" not in arguments))
     except CareTraceError as error:
         if running_pid(run.home):
             raise

@@ -471,7 +471,7 @@ class PatientErasureService(Worker[str]):
             if count := [*unfinished.values()].count(None):
                 self._warn_daily(_UNDECRYPTABLE, count)
             if blocked := [each for each in unfinished.values() if each and not each.is_erasure]:
-                self._warn_daily("damaged rows block %d tombstones; see caretrace vault verify --backup", len(blocked))
+                self._warn_daily("damaged rows block %d tombstones; see caretrace vault verify", len(blocked))
             # Other damaged rows keep their own chart closed. This one leaves an MRN with the wrong chart.
             if any(each.subject == "move" and not each.is_routine for each in blocked):
                 failures["names"] = RowDamagedError("a damaged row blocks the move of an MRN")

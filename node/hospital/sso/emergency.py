@@ -46,7 +46,7 @@ from node.ledger.contracts.treatment import other_treating_members
 from node.ledger.views.emergency import list_emergencies
 
 _WITH_OWN_KEYS = (
-    "before protocol version 3, two clinicians with keys of their own must sign (caretrace access emergency --second), "
+    "before protocol version 3, two clinicians with keys of their own must sign (caretrace access emergency), "
     "or the waiting emergencies must be reviewed. Ask the hospital that has the records for the facts by telephone"
 )
 

@@ -180,7 +180,7 @@ class ImplantRegistry:
         if recalled and patient is None:
             items, is_complete = self._recalled()
             if not is_complete:
-                raise RowDamagedError("damage hides recalled implants; run caretrace vault verify --backup")
+                raise RowDamagedError("damage hides recalled implants; run caretrace vault verify --backup FOLDER")
         else:
             items = self._recipients.implants_of(patient)
         recalls_about = cache(self._finder.recalls_about)

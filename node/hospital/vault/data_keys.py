@@ -358,7 +358,9 @@ class DataKeyStore:
                 self._known_key = self._open(NAMES_KEY, b"")
             except BlobNotFoundError:
                 if has_names:
-                    raise DataKeyDamagedError(f"{NAMES_KEY} is lost: run caretrace vault verify --backup") from None
+                    raise DataKeyDamagedError(
+                        f"{NAMES_KEY} is lost: run caretrace vault verify --backup FOLDER"
+                    ) from None
         return self._known_key
 
     def _names_key(self) -> bytes:

@@ -77,7 +77,7 @@ T = TypeVar("T")
 
 log = logging.getLogger("caretrace.custody")
 
-_DAMAGED_ROW = "row %d of the store is damaged; see caretrace vault verify --backup"
+_DAMAGED_ROW = "row %d of the store is damaged; see caretrace vault verify --backup FOLDER"
 _CURSOR_BYTES = 7  # The beginning of a tag's hash, as far as it fits into an integer of SQLite.
 ROWS_AT_ONCE = 500
 _RECENT_SLOTS = 20_000

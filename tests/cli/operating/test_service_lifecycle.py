@@ -72,6 +72,16 @@ def test_a_restart_needs_the_passphrase_file_unless_a_tpm_has_replaced_it(machin
     assert machine.typed == RESTARTED
 
 
+def test_doctor_finds_that_a_service_has_an_outdated_passphrase(machine: Machine) -> None:
+    machine.passphrase.write_text("outdated")
+
+    (found,) = [each for each in machine.ask("doctor", 8)["findings"] if each["subject"] == "passphrase"]
+
+    assert found["state"] == "bad"
+    assert str(machine.passphrase) in found["detail"]
+    assert str(machine.passphrase) in machine.ask("restart", 1)["error"]["message"]
+
+
 def test_a_node_outside_its_service_does_not_count_as_restarted(machine: Machine) -> None:
     with lock_home(machine.home), pytest.raises(CareTraceError, match="runs outside the service"):
         lifecycle.restart_node(*service.home_and_service(machine.home.path), [])

@@ -821,7 +821,7 @@ def _require_documents(parts: IngestComponents, patient: bytes, documents: Seque
 def demographics_mismatch_error(differences: Sequence[str]) -> IngestError:
     """Return the refusal of a Patient who differs in some traits from the one with their MRN."""
     detail = f"this hospital knows the MRN with another {' and '.join(differences)}"
-    hint = "check who the patient is; if it is the same person, confirm it: caretrace record import --confirm"
+    hint = "check who the patient is; if it is the same person, confirm it: caretrace record import --confirm MRN"
     return IngestError(IngestErrorKind.CONFLICT, "patient.unconfirmed", detail, field="patient", hint=hint)
 
 

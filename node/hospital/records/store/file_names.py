@@ -33,7 +33,7 @@ def find_encrypted_file_name(data_keys: DataKeyStore, record: bytes) -> bytes:
     try:
         return FILE_NAMES.open(data_keys).get(record) or b""
     except DataKeyDamagedError:
-        log.error("the file name of record %s is damaged; run caretrace vault verify --backup", record.hex())
+        log.error("the file name of record %s is damaged; run caretrace vault verify --backup FOLDER", record.hex())
         return b""
 
 
