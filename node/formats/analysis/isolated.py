@@ -29,7 +29,6 @@ from node.formats.text_extraction import PDF, ZIP
 IN_NODE_BYTES_MAX = 2 << 20
 MEMORY_BYTES_MAX = 4 << 30
 SECONDS_MAX = 600
-_NICENESS = 10
 _REQUEST = "ANALYSIS_REQUEST"
 _PROCESSES = threading.BoundedSemaphore(2)
 # How a zip and a gzip file begin in base64.
@@ -113,8 +112,6 @@ def main() -> None:
     # A hardened service may not set limits.
     with suppress(OSError, ValueError):
         limits.setrlimit(limits.RLIMIT_AS, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
-    with suppress(OSError):
-        os.nice(_NICENESS)
     request = _Request(*json.loads(os.environ[_REQUEST]))
     function = getattr(import_module(request.module), request.function)
     first, *others = get_type_hints(function).values()

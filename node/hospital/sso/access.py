@@ -399,10 +399,13 @@ class ReadPermitService:
         given = parse_id_field(IdKind.CASE, first.emergency_id, "case") if first.emergency_id else None
         codes = await self._refusals(user, new, first.purpose, given)
         found = {wanted: _ExpectedDecision(given, codes.get(wanted.record, "")) for wanted in new}
-        patients = () if given else {new[wanted].patient for wanted, each in found.items() if each.code}
+        # After a standstill of block time, the holder may have ended a consent that the ledger still honours.
+        in_doubt = self._services.context.clock.has_stood_still
+        unsure = [wanted for wanted in new if in_doubt or found[wanted].code]
+        patients = () if given else {new[wanted].patient for wanted in unsure}
         for patient in patients:
             for emergency_id, _ in self._emergencies.active_emergencies(user.did, patient):
-                left = [wanted for wanted, each in found.items() if each.code and new[wanted].patient == patient]
+                left = [each for each in unsure if new[each].patient == patient and found[each].emergency_id is None]
                 codes = await self._refusals(user, left, first.purpose, emergency_id)
                 found |= {wanted: _ExpectedDecision(emergency_id, "") for wanted in left if wanted.record not in codes}
         return found
