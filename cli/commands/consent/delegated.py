@@ -44,8 +44,7 @@ def keep_consent(session: Session, consent_id: str, who: str | None) -> CommandR
     old, _ = call_operation(session, CONSENT, OneConsent(resolve_id_prefix(session, IdKind.CONSENT, consent_id)))
     if not old.delegate or old.patient != encode_did(key.did) or old.provision.studies:
         raise usage_error("this is not a delegate's consent to your records, or it is for a study", "use consent grant")
-    shown = structs.replace(old.provision, period=old.signed_period or old.provision.period)
-    grant = Grant(provision_to_sign(shown), old.uses, None, old.records_max)
+    grant = Grant(provision_to_sign(_as_signed(old).provision), old.uses, None, old.records_max)
     kept = submit_payload(
         session,
         key,
@@ -83,6 +82,11 @@ def end_consents_of_delegate(
     return replace(ended, text="\n".join((f"{ended.text}\n", heading, *lines)))
 
 
+def _as_signed(consent: Consent) -> Consent:
+    period = consent.signed_period or consent.provision.period
+    return structs.replace(consent, provision=structs.replace(consent.provision, period=period))
+
+
 def _is_cut_short(consent: Consent, now_s: int) -> bool:
     """Tell whether a consent has just ended with its delegation, and not with an earlier one."""
     period = consent.provision.period
@@ -92,7 +96,7 @@ def _is_cut_short(consent: Consent, now_s: int) -> bool:
 
 def _describe(session: Session, consent: Consent) -> str:
     wallet = wallet_with_display_names(session, practitioners_in(consent.provision))
-    return printable(format_consent_sentence(wallet, consent))
+    return printable(format_consent_sentence(wallet, _as_signed(consent)))
 
 
 def _revoke(session: Session, key: Key, consents: list[Consent]) -> None:

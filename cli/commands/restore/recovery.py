@@ -6,7 +6,7 @@ It runs the commands that an operator would type, so each step has the same chec
    if the home's node key is no longer the one in ``recovering.json``.
 2. With the new keys, for ``vault verify --fetch`` and for the list of losses.
 
-The ledger refuses new keys within 24 hours of the last ones. The node then keeps the backup's keys, and serves without
+The ledger limits the key changes of 24 hours. Beyond that, the node keeps the backup's keys, and serves without
 voting. The command ends with a backup, because no earlier one has the new keys.
 """
 

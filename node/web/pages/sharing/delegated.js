@@ -2,7 +2,7 @@
 import { toSign } from '../../js/account.js';
 import { LETTERS, rawId } from '../../js/bytes.js';
 import { commit, revoke } from '../../js/ledger.js';
-import { words } from '../../words/words.js';
+import { day, words } from '../../words/words.js';
 import { isStanding } from '../names.js';
 import { sentence, span, terms } from '../provisions.js';
 import { doing, h, say } from '../view.js';
@@ -24,8 +24,11 @@ export const revokeEach = ({ me, network }, consents) => Promise.all(consents.ma
  * @param {any[]} consents
  */
 export function keepable(here, lead, consents) {
+  const signedPeriod = (/** @type {any} */ consent) => consent.signed_period ?? consent.provision.period;
+  const label = (/** @type {any} */ { end }) => `${words('delegated.keep')}. ${end ? words('allowed.until', { day: day(end) }) : words('allowed.always')}`;
   const keep = (/** @type {any} */ consent) => doing(async () => {
-    const { provision, signed_period: period = provision.period, uses, records_max: recordsMax } = consent;
+    const { provision, uses, records_max: recordsMax } = consent;
+    const period = signedPeriod(consent);
     say(words('app.signing'));
     await commit(here.me, here.network, 'consent.grant', { provision: toSign({ ...provision, period }), uses, patient: null, records_max: recordsMax, dated: null });
     await revokeEach(here, [consent]);
@@ -35,6 +38,6 @@ export function keepable(here, lead, consents) {
   // The agreement to take part in a study is not shown here, so it cannot be signed again.
   const row = (/** @type {any} */ consent) => h('div', { class: 'tight', 'data-delegated': consent.consent },
     h('p', {}, sentence(here, consent)), terms(here, consent), span(consent),
-    !consent.provision.studies.length && h('button', { class: 'keep', onclick: keep(consent) }, words('delegated.keep')));
-  return consents.length > 0 && h('div', { class: 'stack' }, h('p', {}, words(lead)), consents.map(row));
+    !consent.provision.studies.length && h('button', { class: 'keep', onclick: keep(consent) }, label(signedPeriod(consent))));
+  return consents.length > 0 && h('div', { class: 'card stack' }, h('p', {}, words(lead)), consents.map(row));
 }
