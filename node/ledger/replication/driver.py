@@ -812,12 +812,15 @@ class ConsensusDriver:
         A step that cannot sign is like a crash of the engine: none of it is stored or sent, and no step follows until
         the node restarts. Meanwhile it fetches the committed blocks.
         """
-        running = self.engine
         try:
             effects = step(_now_ms(), *inputs) if self._has_signer else ()
         except SignerUnavailableError:
             self._has_signer = False
-            return
+        else:
+            self._carry_out(effects)
+
+    def _carry_out(self, effects: tuple[engine.Effect, ...]) -> None:
+        running = self.engine
         for effect in effects:
             self._effect_handlers[type(effect)](effect)
             if self.engine is not running:
