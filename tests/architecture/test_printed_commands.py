@@ -6,6 +6,7 @@ import re
 import sys
 from collections.abc import Iterator
 from functools import cache
+from importlib import import_module
 from textwrap import dedent
 
 import click
@@ -122,7 +123,9 @@ def named_by(code) -> set:
     found = set()
     for node in ast.walk(ast.parse(dedent(inspect.getsource(code)))):
         module = vars(sys.modules[code.__module__])
-        if isinstance(node, ast.Call) and isinstance(called := node.func, ast.Attribute):
+        if isinstance(node, ast.ImportFrom) and node.module.startswith("cli."):
+            value = getattr(import_module(node.module), node.names[0].name, None)
+        elif isinstance(node, ast.Call) and isinstance(called := node.func, ast.Attribute):
             value = getattr(module.get(getattr(called.value, "id", "")), called.attr, None)
         else:
             value = module.get(node.id) if isinstance(node, ast.Name) else None
@@ -143,5 +146,5 @@ def asks(command: click.Command) -> bool:
 def test_every_command_that_asks_for_a_confirmation_has_yes():
     asking = {path: command for path, command in leaves(caretrace, "caretrace") if asks(command)}
 
-    assert {"caretrace members invite", "caretrace record erase", "caretrace found sign"} <= asking.keys()
+    assert {"caretrace members invite", "caretrace patient end-delegation", "caretrace found sign"} <= asking.keys()
     assert [path for path, command in asking.items() if not any("--yes" in each.opts for each in command.params)] == []

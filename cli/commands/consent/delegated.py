@@ -58,7 +58,7 @@ def keep_consent(session: Session, consent_id: str, who: str | None) -> CommandR
 
 
 def end_consents_of_delegate(
-    session: Session, ended: CommandResult, key: Key, delegate: str, *, keeps_older: bool
+    session: Session, ended: CommandResult, key: Key, delegate: str, *, keeps_older: bool, yes: bool
 ) -> CommandResult:
     """Revoke the consents that have outlasted a delegation. Add these, and those that ended with it, to the result.
 
@@ -67,7 +67,7 @@ def end_consents_of_delegate(
     rules = call_operation(session, CONSENTS, OfPatient(encode_did(key.did)))[0].consents
     theirs = [each for each in rules if each.kind == "consent" and each.delegate == delegate and not each.by_guardian]
     older = [] if keeps_older else [each for each in theirs if each.status in _IN_FORCE and not each.signed_period]
-    if older and should_confirm(yes=False):
+    if older and should_confirm(yes=yes):
         click.echo("The delegation has ended. These consents outlast it:", err=True)
         click.echo("\n".join(f"  {_describe(session, each)}" for each in older), err=True)
         older = older if confirm("End them too?") else []

@@ -363,9 +363,10 @@ def _delegated(committed: Receipt) -> dict[str, Any]:
 @click.option("--to", "delegate_name", metavar="WHO", required=True, help="Who acts.")
 @click.option("--as", "who", metavar="NAME", help="Who signs: the patient, or the delegate.  [the patient]")
 @click.option("--keep-consents", is_flag=True, help="Leave the delegate's consents from before protocol version 9.")
+@click.option("--yes", is_flag=True, help="Do not ask before ending those consents.")
 @with_revocation_session
 def end_delegation(
-    session: Session, patient_name: str, delegate_name: str, who: str | None, keep_consents: bool
+    session: Session, patient_name: str, delegate_name: str, who: str | None, keep_consents: bool, yes: bool
 ) -> CommandResult:
     """End a delegation at once, and the consents that the delegate has granted.
 
@@ -391,7 +392,7 @@ def end_delegation(
         # Imported late: few commands need it.
         from cli.commands.consent.delegated import end_consents_of_delegate
 
-        ended = end_consents_of_delegate(session, ended, key, delegate, keeps_older=keep_consents)
+        ended = end_consents_of_delegate(session, ended, key, delegate, keeps_older=keep_consents, yes=yes)
     return with_consents_left_by_delegate(session, ended, patient, delegate, f"--as {shlex.quote(key.name)}")
 
 
