@@ -11,7 +11,7 @@ _INSTALLATION = str(Path(__file__).parents[1])
 def main() -> None:
     """Run the command line. Our top-level packages have common names, so they must come before the user's."""
     if not Path(_INSTALLATION, "cli", "offline").is_dir():
-        sys.exit("caretrace-client has no commands: install caretrace instead")
+        sys.exit("caretrace-client has no commands: install the whole package instead")
     if users_paths := os.environ.get("PYTHONPATH"):
         # Nodes and gateways are child processes.
         os.environ["PYTHONPATH"] = os.pathsep.join(dict.fromkeys([_INSTALLATION, *users_paths.split(os.pathsep)]))

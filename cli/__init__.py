@@ -21,5 +21,6 @@ A command gets its session from ``options``, calls the library (``caretrace.clie
   and ``admin_events`` logs the ``admin_commands``. ``ledger_archiving`` and ``backup_bucket`` belong to backups.
 * A network: ``founding``, ``voting``, and ``sharing``, which sets up sharing for treatment.
 
-``verifier_files`` saves ``offline/``, the verifiers that need no node. ``patients/`` has sample patients.
+``verifier_files`` saves ``offline/``, the verifiers that need no node, and ``trail_lines`` belongs to them.
+``patients/`` has sample patients.
 """

@@ -24,7 +24,7 @@ def require_whole_program() -> None:
     """Raise ``UsageError`` if only the library is installed. A package named ``cli`` is then the user's own."""
     if not any(distributions(name="caretrace")) and any(distributions(name="caretrace-client")):
         raise usage_error(
-            "caretrace-client has no commands and no node, and this needs them", "install caretrace instead"
+            "caretrace-client has no commands and no node, and this needs them", "install the whole package instead"
         )
 
 

@@ -8,7 +8,7 @@ import httpx
 import pytest
 
 from tests.support.libp2p_members import free_port
-from tests.support.patience import until
+from tests.support.patience import PATIENCE_S, until
 from tests.support.required_programs import require_program
 from tests.support.running_network import RunningNetwork
 from tests.support.source_tree import ROOT
@@ -57,7 +57,8 @@ def test_prometheus_raises_the_alarm_when_reads_fail(own_network: RunningNetwork
 
     def values_of(query: str) -> list[float]:
         try:
-            found = httpx.get(f"http://127.0.0.1:{port}/api/v1/query", params={"query": query}).raise_for_status()
+            found = httpx.get(f"http://127.0.0.1:{port}/api/v1/query", params={"query": query}, timeout=PATIENCE_S)
+            found.raise_for_status()
         except httpx.HTTPError:
             return []  # It is still starting.
         return [float(each["value"][1]) for each in found.json()["data"]["result"]]
