@@ -26,7 +26,8 @@ def ledger_now_s(session: Session) -> int:
     if session.proved_block_s is None and session.status.block_s > now_s + _TOLERATED_S:
         try:
             session.require_node()
-            session.proved_block_s = fetch_state_receipt(session, _ANY_ENTRY)[1].header.time_ms // 1000
+            with session.view.lifted():
+                session.proved_block_s = fetch_state_receipt(session, _ANY_ENTRY)[1].header.time_ms // 1000
         except CareTraceError as error:
             # A restriction is signed all the same. The outbox signs it again when the node is back.
             if not (session.signs_offline and session.mark_if_unreachable(error)):
