@@ -22,8 +22,10 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import islice
 
 from msgspec import UNSET
+from msgspec.structs import replace
 
 from caretrace.answers.worklist import UnassignedRecord, Worklist, WorklistPerson, WorklistTask
 from caretrace.keys.did import encode_did
@@ -54,6 +56,7 @@ from node.hospital.people.lost_mrns import ChartsMissingMrnScanner
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.partial_refusals import PartialRefusal
 from node.hospital.people.person import BY_MERGE
+from node.hospital.people.received_notices import ReceivedNotice
 from node.hospital.people.unclaimed import OBJECTED
 from node.hospital.records.labels.sensitive import current_records
 from node.hospital.records.release.policy_factory import hides_topic
@@ -78,6 +81,7 @@ _URGENCY = (
     "match",
     "duplicate",
     "merge",
+    "died_elsewhere",
     "silent_stay",
     "unclear_opt_out",
     "stale_opt_out",
@@ -253,6 +257,7 @@ class IdentityReviewWorklist:
             tasks += self._assignment_tasks(theirs)
             tasks += map(self._refusal_task, self._store.opt_outs.tasks.waiting())
             tasks += self._scan_tasks()
+            tasks += self._unseen_death_tasks()
             tasks.sort(key=lambda each: (_URGENCY.index(each.kind), each.first.mrn))
             return {self._task_id(each): each for each in tasks}
 
@@ -453,6 +458,30 @@ class IdentityReviewWorklist:
     async def _end_death(self, mrn: str, source: str) -> None:
         await in_thread(self._store.end_death, mrn, source)
 
+    def _unseen_death_tasks(self) -> Iterator[_Task]:
+        for received in self._store.deaths.received.unseen_deaths():
+            # Of several charts that are merged here, one is enough.
+            matches = self._index.relations.relations(received.chart).matched
+            tasks = (task for chart in matches if self._store.mrns_of(chart) for task in self._received_tasks(chart))
+            yield from islice((task for task in tasks if "done" in task.actions), 1)
+
+    def _received_tasks(self, chart: bytes) -> Iterator[_Task]:
+        """Name what the hospitals of a chart's matches have reported. A death that is recorded here needs no task."""
+        deaths = self._store.deaths
+        for received in deaths.received.about(self._index.person_of(chart)):
+            task = partial(_Task, first=self._entry_of(chart), source=received.member)
+            decide = partial(self._decide_received, received)
+            if received.has_opted_out:
+                yield task(kind="opted_out_elsewhere", actions={"end": partial(decide, is_opt_out_ended=True)})
+            if received.has_died and deaths.death_of(chart) is None:
+                actions: dict[Decision, Callable[[], Awaitable[object]]] = {"end": partial(decide, is_death_ended=True)}
+                if not received.is_death_seen:
+                    actions["done"] = partial(decide, is_death_seen=True)
+                yield task(kind="died_elsewhere", actions=actions)
+
+    async def _decide_received(self, received: ReceivedNotice, **decided: bool) -> None:
+        await in_thread(self._store.deaths.received.change, received, replace(received, **decided))
+
     def _merged_restriction_tasks(self, chart: bytes, by: str) -> Iterator[_Task]:
         """Name the merged charts that close this one. They do not follow it, because the merge may be wrong."""
         situations = self._index.treatments.situations
@@ -476,6 +505,7 @@ class IdentityReviewWorklist:
     def _tasks_of_chart(self, chart: bytes, by: str) -> Iterator[_Task]:
         yield from self._death_tasks(chart)
         yield from self._opt_out_tasks(chart)
+        yield from self._received_tasks(chart)
         yield from self._merged_restriction_tasks(chart, by)
         if not self._index.treatments.current(chart) and self._visits.find_visit(chart):
             confirm = partial(self._visits.confirm, chart)

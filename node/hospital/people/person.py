@@ -34,7 +34,6 @@ class RelatedCharts(NamedTuple):
     ``unanswered`` are the hospitals that may know of more. ``moved`` is as in ``StoredChartRelations``.
     ``still_asking`` are the hospitals of its matches that wait for such an answer. That concerns only their own staff.
     ``has_lost_charts``: a restore has lost the MRN of a chart with exclusions, which may be this person's.
-    ``told`` are those whose hospital has named their hidden topics, each with the tags of these labels.
     """
 
     linked: tuple[bytes, ...] = ()
@@ -43,7 +42,6 @@ class RelatedCharts(NamedTuple):
     moved: tuple[tuple[bytes, bytes], ...] = ()
     still_asking: frozenset[str] = frozenset()
     has_lost_charts: bool = False
-    told: tuple[tuple[bytes, tuple[tuple[str, bytes], ...]], ...] = ()
 
     def is_still_asking(self, state: StateReader, member: str) -> bool:
         """Tell whether a reader's hospital may yet find a chart with a private topic."""

@@ -25,6 +25,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.people.linked_charts import KeyLinks
 from node.hospital.people.person import RelatedCharts
 from node.hospital.people.protections import remaining_rights
+from node.hospital.people.received_notices import TopicTags
 from node.ledger.contracts.entries import PEOPLE, Practitioner, is_member_or_successor
 from node.ledger.contracts.people import was_registered_without_key
 from node.ledger.contracts.signers import is_unclaimed_patient
@@ -46,6 +47,7 @@ class ChartRestrictions(msgspec.Struct, frozen=True, kw_only=True):
         has_freeze: some member has frozen it. It ``is_frozen`` if that covers this hospital's records.
         opens_in_emergency: all its freezes let break-glass access through.
         objected_ms: when the patient has opted out.
+        told: the related charts whose hospitals have named their hidden topics, each with these.
         frozen_account: the account that has activated it, while that account's own chart is frozen.
         is_paused: she may have opted out, so all its records are in doubt (``release_policy``).
         doubts: the causes for which single records may be (``store.doubts``).
@@ -58,6 +60,7 @@ class ChartRestrictions(msgspec.Struct, frozen=True, kw_only=True):
     objected_ms: int | None = None
     protection: ProtectionPolicy = "open"
     related_charts: RelatedCharts = RelatedCharts()
+    told: tuple[tuple[bytes, TopicTags], ...] = ()
     frozen_account: bytes | None = None
     is_paused: bool = False
     doubts: frozenset[str] = frozenset()

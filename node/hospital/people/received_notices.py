@@ -13,22 +13,23 @@ All methods block on the disk.
 """
 
 from collections.abc import Iterator
+from functools import partial
 from typing import Annotated
 
 import msgspec
 from msgspec.structs import replace
 
 from caretrace.protocol.codec import Bytes32, Uint, Value
-from caretrace.protocol.codes import SENSITIVITIES
+from caretrace.protocol.codes import SENSITIVITIES, TELLS_TOPIC
 from caretrace.protocol.declaring import StateReader
 from node.hospital.member.context import MemberContext
 from node.hospital.people.person import Person
-from node.hospital.records.labels.usage import exclusions_that_tell_topics
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.table_rules import BY_PATIENT, NO_NAMES, Merge, union
 from node.hospital.vault.tables import Table
-from node.ledger.contracts.entries import is_member_or_successor
+from node.ledger.contracts.entries import CONSENTS, PEOPLE, Patient, is_member_or_successor
 from node.ledger.views.activations import activating_account
+from node.ledger.views.rendering import walk_linked_list
 
 EXCLUSIONS_MAX = 64
 _Short = msgspec.Meta(max_length=16)
@@ -120,8 +121,20 @@ class ReceivedNoticeStore:
         state = self._context.state
         for chart in certain_charts(state, person):
             for notice in (each.notice for each in self._rows.get(chart) or () if each.notice.topics):
-                if exclusions_that_tell_topics(state, chart).keys() <= {*notice.exclusions}:
+                exclusions = exclusions_that_tell_topics(state, chart)
+                if exclusions and exclusions.keys() <= {*notice.exclusions}:
                     yield chart, notice.topics
+
+
+def exclusions_that_tell_topics(state: StateReader, patient: bytes) -> dict[bytes, tuple[bytes, ...]]:
+    """Return the tags of each exclusion that nobody has ended, and whose labels her other hospitals may learn."""
+    person = PEOPLE.get(state, patient)
+    newest = person.newest_consent if isinstance(person, Patient) else None
+    return {
+        exclusion: rule.provision.tags
+        for exclusion, rule in walk_linked_list(newest, partial(CONSENTS.get, state), 1 << 40)
+        if rule.ended_ms is None and TELLS_TOPIC in rule.provision.tags
+    }
 
 
 def certain_charts(state: StateReader, person: Person) -> list[bytes]:

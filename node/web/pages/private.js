@@ -12,7 +12,7 @@ import { recordTitles } from './record_titles.js';
 import { endExclusions, excludeWithDelegates } from './sharing/companions.js';
 import { backToSharing } from './sharing/consequence.js';
 import { html, omitted, stateful } from './template.js';
-import { recordsOf, stateOf, TOPICS } from './topics.js';
+import { isUntold, recordsOf, stateOf, TOPICS } from './topics.js';
 import { doing, focusQuestion, question, say, troubleWords } from './view.js';
 
 /**
@@ -140,7 +140,8 @@ export async function exclude(here, { labels, categories }, emergency, people = 
 }
 
 /**
- * What a button does that sets a topic. `on` keeps a choice about emergencies that exists; the other two make one.
+ * What a button does that sets a topic. `on` keeps a choice about emergencies that exists; the other two make one,
+ * and also replace an exclusion whose topic is untold.
  * @param {Page} page
  * @param {Topic} topic
  * @param {'on' | 'off' | 'always' | 'exceptInEmergencies'} wish
@@ -150,7 +151,7 @@ const setting = ({ here, state, update }, topic, wish) => doing(async (/** @type
   say(words('app.signing'));
   // Another device may have changed it since this page was drawn.
   const { own } = stateOf(topic, await consentsOf(here));
-  const kept = own.filter(({ emergency }) => wish === 'on' || wish === (emergency ? 'always' : 'exceptInEmergencies'));
+  const kept = own.filter((each) => wish === 'on' || (!isUntold(each) && wish === (each.emergency ? 'always' : 'exceptInEmergencies')));
   // The new exclusion comes first, so that the topic is never open in between.
   const notes = wish === 'off' || kept.length ? [] : await exclude(here, topic, wish === 'always');
   await endExclusions(here, own.filter((each) => !kept.includes(each)));
@@ -194,7 +195,7 @@ function confirmation({ state, update }, id, text, yes, act) {
  * @param {Topic} topic
  */
 function row(page, topic) {
-  const { isOn, isFixed, isPartly, isInEmergencies } = stateOf(topic, page.state.consents);
+  const { own, isOn, isFixed, isPartly, isInEmergencies } = stateOf(topic, page.state.consents);
   const [id, emergencyId] = [`topic-${topic.name}`, `emergency-${topic.name}`];
   const flip = isFixed ? null : isOn ? askingFirst(page, id) : setting(page, topic, 'on');
   const records = page.records && recordsOf(topic, page.records);
@@ -206,6 +207,8 @@ function row(page, topic) {
     </button>
     ${confirmation(page, id, words('private.offQuestion'), words('private.offSure'), setting(page, topic, 'off'))}
     ${isFixed || isPartly ? html`<p class="soft">${words(isFixed ? 'private.fixed' : 'private.partly')} <a href="#allowed">${words('private.back')}</a></p>` : omitted}
+    ${hasChoice && own.some(isUntold) ? html`<p class="soft">${words('private.untold')}</p>
+      <button id="tell-${topic.name}" @click=${setting(page, topic, isInEmergencies ? 'always' : 'exceptInEmergencies')}>${words('private.tell')}</button>` : omitted}
     ${hasChoice ? html`<button class="switch minor" id=${emergencyId} role="switch" aria-checked=${String(isInEmergencies)}
         @click=${isInEmergencies ? setting(page, topic, 'exceptInEmergencies') : askingFirst(page, emergencyId)}>
         <span>${words('private.emergency')}<small>${words(isInEmergencies ? 'private.emergencyShut' : 'private.emergencyOpen')}</small></span>

@@ -4,10 +4,13 @@ import json
 
 import pytest
 
+from caretrace.protocol.codes import TELLS_TOPIC
+from caretrace.protocol.consent import Exclude, Provision
 from tests.support.browser import Browser, browsing
 from tests.support.fixtures.pages_in_a_browser_fixtures import DESKTOP, PHONE, check, read
 from tests.support.fixtures.pages_when_things_go_wrong_fixtures import sign_in
-from tests.support.running_network import RunningNetwork
+from tests.support.raw_transactions import caller, committed, id_of, refusal_of
+from tests.support.running_network import RunningNetwork, until
 from tests.support.second_chart import UNKNOWN_MATCH, add_second_chart
 from tests.support.share_page import share_now
 
@@ -58,13 +61,18 @@ def test_a_topic_is_withheld_at_every_hospital_until_its_switch_is_turned_off(ne
         keep_private(phone)
         assert kinds_shown(ward, network, pages["south"]) == ["immunization", "procedure"]
         (of_page,) = exclusions(network)
+        replace_with_an_untold_exclusion(network, of_page)
+        phone.run("location.reload()")
+        phone.see(MENTAL, "Other hospitals do not know this topic")
+        check(phone)
+        phone.press("#tell-mental")
+        until(lambda: [each["provision"] for each in exclusions(network)] == [of_page["provision"]])
         network.ask("consent", "exclude", "--sensitivity", "MH", "--sensitivity", "EMOTDIS", *as_pia)
         of_command, _ = exclusions(network)
         assert (of_page["provision"], of_page["emergency"]) == (of_command["provision"], False)
 
         phone.press("#emergency-mental")
         phone.see(".question", "This can harm you")
-        phone.see(".question", "all sensitive topics")
         check(phone)
         phone.press("#emergency-mental-sure")
         phone.see("#said", "also in an emergency")
@@ -108,10 +116,19 @@ def let_in_by_name(phone: Browser) -> None:
     phone.press("#all-sharing")
 
 
+def replace_with_an_untold_exclusion(network: RunningNetwork, exclusion: dict) -> None:
+    """Sign it again as earlier releases wrote it."""
+    tags = tuple(tag for tag in map(bytes.fromhex, exclusion["provision"]["tags"]) if tag != TELLS_TOPIC)
+    call = caller(network, "pia", "north").call("consent.exclude", Exclude(Provision(effect="deny", tags=tags), False))
+    assert refusal_of(network, "north", call) == ""
+    committed(network, "north", id_of(call))
+    network.ask("consent", "end-exclusion", exclusion["consent"], "--as", "pia", "--node", "north")
+
+
 def keep_private(phone: Browser) -> None:
     phone.press("#to-hide")
     phone.press("#to-private")
-    phone.see("#other-charts", "at East Hospital, one switch hides all sensitive topics")
+    phone.see("#other-charts", "at East Hospital. That hospital will learn which topic you hide")
     assert phone.run("return document.querySelectorAll('main .alarm').length") == 1
     phone.press(f"{MENTAL} summary", "2 diagnoses")
     assert "East Hospital" in phone.see(f"{MENTAL} .titles li", "Schizophrenia")

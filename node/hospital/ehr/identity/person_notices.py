@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from typing_extensions import override
 
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value
-from caretrace.protocol.consent import ExclusionEnded, ExclusionSet
+from caretrace.protocol.consent import ExclusionEnded, ExclusionSet, Provision
 from caretrace.protocol.declaring import StateReader
 from node.hospital.ehr.identity.discovery import is_hospital_of_chart, present_and_former_sponsors
 from node.hospital.member.context import MemberContext
@@ -34,15 +34,17 @@ from node.hospital.people.received_notices import (
     PersonNotice,
     ReceivedNoticeStore,
     certain_charts,
+    exclusions_that_tell_topics,
 )
 from node.hospital.records.labels.rules import hospitals_denied_by_label
 from node.hospital.records.labels.tags import label_tags
-from node.hospital.records.labels.usage import exclusions_that_tell_topics, label_rules, possible_label_key_holders
+from node.hospital.records.labels.usage import label_rules, possible_label_key_holders
 from node.hospital.records.store.held_records import find_label_key
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.hospital.vault.table_rules import BY_PATIENT, NO_NAMES, Merge, union
 from node.hospital.vault.tables import Table
+from node.ledger.contracts.entries import PEOPLE, Patient
 from node.ledger.contracts.signers import active_members_or_successors
 from node.ledger.contracts.treatment import treats_patients
 
@@ -176,11 +178,20 @@ class PersonNoticeExchange(PersistentPatientWorker):
             if (others := self._hospitals_of(person.verified) - {own}) and (facts := self._facts_of(person)) != NOTHING:
                 notices |= dict.fromkeys(others, facts)
             if (holders := self._hospitals_of(certain_charts(state, person))) and (hidden := self._topics_of(chart)):
-                blind = hospitals_denied_by_label(state, label_rules(state, chart, self._context.now_s())) - {own}
-                for member in holders - blind:
+                for member in holders - (self._excluded_hospitals(chart) - {own}):
                     facts = notices.get(member, NOTHING)
                     notices[member] = replace(facts, exclusions=hidden.exclusions, topics=hidden.topics)
         return notices
+
+    def _excluded_hospitals(self, chart: bytes) -> set[str]:
+        """Return the hospitals from whose staff she hides a topic by name. A delegate is not its hospital's staff."""
+        state = self._context.state
+
+        def of_staff(rule: Provision) -> Provision:
+            staff = (did for did in rule.practitioners if not isinstance(PEOPLE.get(state, did), Patient))
+            return replace(rule, practitioners=tuple(staff))
+
+        return hospitals_denied_by_label(state, map(of_staff, label_rules(state, chart, self._context.now_s())))
 
     def _hospitals_of(self, charts: Sequence[bytes]) -> set[str]:
         state = self._context.state

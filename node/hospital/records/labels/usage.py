@@ -10,7 +10,6 @@ from typing import Literal, NamedTuple
 import trio
 from msgspec.structs import replace
 
-from caretrace.protocol.codes import TELLS_TOPIC
 from caretrace.protocol.consent import Provision
 from caretrace.protocol.declaring import StateReader
 from node.ledger.contracts.access_decisions import applicable_consents
@@ -19,7 +18,6 @@ from node.ledger.contracts.entries import (
     CUSTODIANS,
     PEOPLE,
     RECORDS,
-    ConsentEntry,
     Patient,
     is_member_or_successor,
 )
@@ -48,16 +46,12 @@ class RecordOrRuleTags(NamedTuple):
 
 def _rules_in_force(state: StateReader, patient: bytes, time_s: int) -> Iterator[Provision | None]:
     """Yield each rule, or None if it has ended; and then the exceptions that still bind treatments."""
-    for _, rule in _all_rules(state, patient):
+    person = PEOPLE.get(state, patient)
+    newest = person.newest_consent if isinstance(person, Patient) else None
+    for _, rule in walk_linked_list(newest, partial(CONSENTS.get, state), CHAIN_LENGTH_MAX):
         end_s = rule.provision.period.end
         yield rule.provision if rule.ended_ms is None and (end_s is None or time_s <= end_s) else None
     yield from (denial.provision for denial in find_standing_denials(state, patient))
-
-
-def _all_rules(state: StateReader, patient: bytes) -> Iterator[tuple[bytes, ConsentEntry]]:
-    person = PEOPLE.get(state, patient)
-    newest = person.newest_consent if isinstance(person, Patient) else None
-    return walk_linked_list(newest, partial(CONSENTS.get, state), CHAIN_LENGTH_MAX)
 
 
 def label_rules(state: StateReader, patient: bytes, time_s: int) -> list[Provision]:
@@ -72,15 +66,6 @@ async def find_label_rules(state: StateReader, patient: bytes, time_s: int) -> A
             yield rule
         if number % _PER_TURN == 0:
             await trio.lowlevel.checkpoint()
-
-
-def exclusions_that_tell_topics(state: StateReader, patient: bytes) -> dict[bytes, tuple[bytes, ...]]:
-    """Return the tags of each exclusion that nobody has ended, and whose labels her other hospitals may learn."""
-    return {
-        exclusion: rule.provision.tags
-        for exclusion, rule in _all_rules(state, patient)
-        if rule.ended_ms is None and TELLS_TOPIC in rule.provision.tags
-    }
 
 
 async def find_labelled_rules_and_records(

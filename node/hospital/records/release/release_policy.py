@@ -83,7 +83,7 @@ class RecordReleasePolicy:
         is_sensitive: it has a label that a private topic may mean. Only set if there are ``related_charts``.
         is_in_doubt: she may have opted out, or it has the label ``V`` or a code that nobody has mapped.
         is_scan: nobody has checked what it is about. Only set if she hides a topic from somebody.
-        topics: the labels by which a rule may name it. None if one is unreadable, or no other chart has ``told`` any.
+        told_tags: for each related chart whose hidden topics are known, the tags there of those that it is about.
         is_for_patient_only: she has erased something that it repeats, but a law retains it.
         through_originals: if it was converted from documents or messages, its facts as each of them widens them.
         is_text: it is a letter, a narrative or an excerpt that was converted from such an original.
@@ -102,7 +102,7 @@ class RecordReleasePolicy:
     protection: ProtectionPolicy = "open"
     related_charts: RelatedCharts = dataclasses.field(default_factory=RelatedCharts)
     is_sensitive: bool = False
-    topics: frozenset[str] | None = None
+    told_tags: tuple[tuple[bytes, tuple[bytes, ...]], ...] = ()
     is_in_doubt: bool = False
     is_scan: bool = False
     is_for_patient_only: bool = False
@@ -163,7 +163,7 @@ class RecordReleasePolicy:
 
     def as_sensitive(self) -> "RecordReleasePolicy":
         """Return the policy that the record would have with an unknown sensitive label."""
-        return dataclasses.replace(self, is_sensitive=True, topics=None)
+        return dataclasses.replace(self, is_sensitive=True, told_tags=())
 
     def _decide(self, request: ReleaseRequest) -> str:
         if self.lapsed:
@@ -393,18 +393,13 @@ def _decide_in_related_charts(policy: RecordReleasePolicy, state: StateReader, i
         return RELEASED
     if related.has_lost_charts:
         return IN_DOUBT
+    told = dict(policy.told_tags)
     for chart in (*related.linked, *related.possible):
-        if is_excluded_in([chart], _with_topics_in(chart, policy, facts)):
+        # By these marks, a rule whose topic this member was not told counts for each sensitive record.
+        mark = TOLD_MARK if chart in told else HIDDEN_MARK
+        if is_excluded_in([chart], replace(facts, marks=(mark,), suspected=told.get(chart, ()))):
             return IN_DOUBT
     return RELEASED
-
-
-def _with_topics_in(chart: bytes, policy: RecordReleasePolicy, facts: RecordFacts) -> RecordFacts:
-    """Give a sensitive record its tags in another chart. A rule whose topic was not told applies to any label."""
-    told = dict(policy.related_charts.told).get(chart)
-    if told is None or policy.topics is None:
-        return replace(facts, marks=(HIDDEN_MARK,))
-    return replace(facts, marks=(TOLD_MARK,), suspected=tuple(tag for label, tag in told if label in policy.topics))
 
 
 def _former_ids(policy: RecordReleasePolicy, state: StateReader) -> tuple[bytes, ...]:

@@ -86,7 +86,7 @@ async def test_an_opt_out_stops_other_hospitals_treatments_but_not_the_own_staff
     assert "Penicillin" in await east.see("301")
 
 
-@pytest.mark.parametrize("end", ["she withdraws it", "the desk undoes the match"])
+@pytest.mark.parametrize("end", ["she withdraws it", "the desk ends it", "the desk undoes the match"])
 @in_region
 async def test_a_received_opt_out_ends(north, south, end):
     await match(north, south)
@@ -114,7 +114,7 @@ async def test_a_hospital_that_was_down_learns_of_the_opt_out_also_after_the_sen
 
     await north.region.settle()
 
-    assert await (await admit_at_east(south)).see("301") == ["record.in_doubt"]
+    assert "opted_out_elsewhere" in await card(south, "901")
 
 
 @in_region
@@ -134,6 +134,23 @@ async def test_a_possible_match_is_told_nothing(north, south):
 
     assert ([*await card(south, "901")], stops_claim(south, "901")) == (["match"], False)
     assert north.node.ehr.notices._notices(north.chart("101")) == {}
+
+
+@pytest.mark.parametrize("end", ["the EHR takes it back", "the desk knows better"])
+@in_region
+async def test_a_death_stops_only_claims_and_is_one_task_for_the_desk(north, south, end):
+    await match(north, south)
+    await report_death(north, "101")
+    assert "Penicillin" in await south.see("901")
+
+    await south.decide("died_elsewhere", "done")
+    assert (await south.tasks(), stops_claim(south, "901")) == ([], True)
+
+    if end == "the EHR takes it back":
+        await report_death(north, "101", "N")
+    else:
+        await decide(south, "901", "died_elsewhere", "end")
+    assert not stops_claim(south, "901")
 
 
 async def hide(north, who, label, **actors):
@@ -165,6 +182,16 @@ async def test_a_verified_chart_hides_only_her_topic(north, south, label, left):
     await hide(north, await with_diagnoses_at_south(north, south), label)
 
     assert await diagnoses(south) == left
+
+
+@in_region
+async def test_hiding_a_topic_from_a_relative_does_not_keep_it_from_the_relatives_hospital(north, south):
+    ada = await with_diagnoses_at_south(north, south)
+    son = await south.register_with_key("902", "Tom Lind")
+    await hide(north, ada, "HIV")
+    await hide(north, ada, "HIV", practitioners=(son.key,))
+
+    assert await diagnoses(south) == ["Mania"]
 
 
 @pytest.mark.parametrize("why", ["the match is only possible", "she excludes south by name", "it does not say so"])

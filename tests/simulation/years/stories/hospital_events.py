@@ -25,7 +25,7 @@ def _has_task(s: Scene) -> bool:
     return s.at in s.person.reviews or (has_duplicate and s.at in s.person.keys)
 
 
-@event(when=_has_task, weight=16)
+@event(when=lambda s: _has_task(s) or s.person.died_at not in ("", s.at), weight=16)
 async def work_off_tasks(s: Scene) -> None:
     """The desk of {s.at} works off its worklist"""
     await s.work_off_tasks()

@@ -214,6 +214,9 @@ MEETINGS_WITH_READS = {
     "a trial keeps her until it asks again": (
         "get_key take_part pause_and_extend_study suspend_and_reinstate_researcher amend_and_ask_again take_part"
     ),
+    "a topic hides no other": "get_key admit@south diagnose_mania@south activate_by_letter@south keep_private",
+    "an opt-out reaches a match": "admit admit@south object_to_file declare_treatment@south withdraw_objection",
+    "a death is a task at a match": "admit@south admit die work_off_tasks@south cancel_death",
     "a disputed death starts no discovery": "admit:anna end_wrong_death:anna",
     "a freeze covers a merged duplicate": "identify_trauma_patient freeze_file",
     "an activation needs no former hospital": "get_key admit@south activate_by_letter@south change_hospital outage",
