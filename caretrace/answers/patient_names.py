@@ -106,6 +106,8 @@ class PatientMatch(Struct, kw_only=True):
     """In a search by the hospital's desk, officer or operator: the day of death; empty if the day is unknown."""
     protected: Omittable[bool] = UNSET
     """In such a search: the EHR protects the patient."""
+    restrictions: Omittable[list[str]] = UNSET
+    """In such a search: ``opt-out`` for one at the desk or in the EHR, and ``protection`` for any other of the EHR."""
     identified_as: Omittable[str] = UNSET
     """In such a search: the name is a placeholder, and the chart is merged with that of this MRN."""
     merged_with: Omittable[list[str]] = UNSET
@@ -262,6 +264,8 @@ class PatientFile(Struct, kw_only=True):
     """The day of the patient's death; empty if the day is unknown."""
     protected: Omittable[bool] = UNSET
     """The EHR protects the patient."""
+    restrictions: Omittable[list[str]] = UNSET
+    """``opt-out`` for one at the desk or in the EHR, and ``protection`` for any other of the EHR."""
     other_charts_at: Omittable[list[str]] = UNSET
     """The hospitals of the person's matched charts, which a guardianship for this one does not cover."""
 

@@ -29,7 +29,8 @@ class WorklistTask(Struct, kw_only=True):
     """Whether ``first`` and ``second`` are one person.
 
     The ``kind`` is ``match``, ``duplicate``, ``merge``, ``move``, ``not_moved``, ``overlay``, ``link``, ``unmerge``,
-    ``message``, ``account`` or ``lost_mrn``. One chart's list also has the decided ones: ``matched`` and ``separated``.
+    ``message``, ``account`` or ``lost_mrn``. One chart's list also has the decided ones: ``matched``, ``separated``,
+    and ``separated_there`` by the other hospital.
     ``agrees`` and ``differs`` name traits. ``records`` were withdrawn, and must be sent again. ``decisions`` are the
     possible ones, of ``same``, ``different`` and ``done``. A ``match`` is ``outdated`` if it rested on details that
     have changed since. The decision ``end`` ends that link, and lets the charts match again if they come to fit.

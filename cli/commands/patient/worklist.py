@@ -55,6 +55,7 @@ _QUESTIONS = {
     "lost_mrn": "A restore may have lost this patient's MRN. If they have one, enter it: caretrace patient name",
     "guardian_consents": "A guardianship is over, and the guardian's consents end at the time below. Tell the patient "
     "to sign them again, or renew the guardianship. This task ends with them.",
+    "separated_there": "The other hospital regards these as different people. If that is wrong, ask its desk.",
     "matched": "Clinicians read both charts as one.",
     "separated": "Your desk has marked these as different people.",
     "closed_visit": "Clinicians cannot read for this patient's pre-admission, or for a stay without news.",

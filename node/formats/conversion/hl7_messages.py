@@ -399,6 +399,9 @@ def _map_document(segments: Sequence[Hl7Segment], found: Conversion) -> None:
     time = header.time(4, 6, 7)
     is_addendum = event in ("T05", "T06")
     replaces_parent = event in ("T09", "T10") and parent not in ("", own)
+    relation = "Addendum" if is_addendum else "Replaces an earlier letter." if replaces_parent else ""
+    # TXA-9 has the authors: id, family name, given name, further names, suffix and prefix.
+    authors = [" ".join(filter(None, (each[5], each[2], each[1]))) for each in header.repetitions(9)]
     status = _DOCUMENT_STATUSES.get(header.code(17))
     bare: Json = {"resourceType": "DocumentReference"}
     with found.gap_on_failure("DocumentReference"):
@@ -413,7 +416,8 @@ def _map_document(segments: Sequence[Hl7Segment], found: Conversion) -> None:
                 "docStatus": status,
                 "type": _read_document_type(segments),
                 "date": time.instant,
-                "description": " ".join(filter(None, ("Addendum" if is_addendum else "", header.value(25)))),
+                "author": [{"display": name} for name in authors if name],
+                "description": " ".join(filter(None, (relation, header.value(25)))),
                 "context": {
                     "period": {"start": time.value, "end": time.value},
                     "encounter": [refer_to_stay(find_segment(segments, "PV1").value(19))],

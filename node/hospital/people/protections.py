@@ -160,6 +160,12 @@ class PatientProtections:
         own = {source_of_opt_out(flag) for flag in flags if _FROM not in flag}
         return {source: source in own for source in map(source_of_opt_out, flags)}
 
+    def restrictions_for(self, mrns: Iterable[str]) -> set[str]:
+        """Tell the causes of ``policy_for`` apart, as ``opt-out`` and ``protection``."""
+        reasons = filter(_protects, self._reasons(self.group_mrns(mrns)))
+        kinds = {"opt-out" if reason.startswith(OPT_OUT) else "protection" for reason in reasons}
+        return kinds - {"protection"} if self.policy == "open" else kinds
+
     def opt_out_times(self, mrn: str) -> dict[str, int]:
         """Return when each general refusal under one MRN was stored, by its source."""
         return {source_of_opt_out(flag.reason): flag.time_ms for flag in self._of(mrn) if self._is_opt_out(flag)}

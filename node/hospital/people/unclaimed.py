@@ -557,6 +557,11 @@ class PatientRegistrar:
             return True
         return self.objections.for_chart(self._context.state, did, self._mrn_index.mrns_of(did)) is not None
 
+    def list_restrictions(self, did: bytes | None, mrns: Sequence[str]) -> list[str]:
+        """Return what limits the sharing for a person, who may have no chart, as the desk shows it. This blocks."""
+        has_objected = self.read_has_objected(did) if did else self.objections.find(mrns)
+        return sorted(self.protections.restrictions_for(mrns) | ({"opt-out"} if has_objected else set()))
+
     async def keep_objections(self, moving: Sequence[str]) -> None:
         """Apply the objections under some MRNs to the chart that is about to get them, with their records."""
         for mrn in moving:

@@ -5,7 +5,7 @@ import { downloadName, extensionOf, typeToShow } from '../js/file_types.js';
 import { textOf } from '../js/note_text.js';
 import { words } from '../words/words.js';
 import { html } from './template.js';
-import { doing, save, showFile } from './view.js';
+import { doing, h, save, showFile } from './view.js';
 
 /** @typedef {import('../js/markup.js').Block} Block */
 
@@ -37,9 +37,12 @@ function drawPlainText(text) {
     else runs.push([line]);
     isInRun = mayBeRow;
   }
-  if (!runs.flat().some(hasColumns)) return html`<p class="written">${text}</p>`;
-  return runs.map((lines) => (lines.some(hasColumns) ? html`<pre class="narrative aligned" tabindex="0">${lines.join('\n')}\n</pre>`
-    : html`<p class="written run">${lines.join('\n')}\n</p>`));
+  const width = runs.flat().filter(hasColumns).reduce((most, line) => Math.max(most, line.trimEnd().length), 0);
+  if (!width) return html`<p class="written">${text}</p>`;
+  const place = h('div', { class: 'with-columns' }, runs.map((lines) => (lines.some(hasColumns)
+    ? h('pre', { class: 'narrative', tabindex: '0' }, `${lines.join('\n')}\n`) : h('p', { class: 'written' }, `${lines.join('\n')}\n`))));
+  place.style.setProperty('--characters', String(width));
+  return place;
 }
 
 /** @type {(blocks: Block[]) => unknown[]} A wide table scrolls, so that each cell stays under its heading. */

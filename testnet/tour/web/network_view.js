@@ -1,4 +1,4 @@
-// The map and the newest blocks of the network's page, as the first hospital sees them.
+// The map and the newest blocks of the network's page, from the first hospital's node.
 import { getOpen, pause } from '../../../node/web/js/node.js';
 import { Names } from '../../../node/web/pages/names.js';
 import { overview } from '../../../node/web/pages/network/overview.js';
@@ -7,8 +7,8 @@ import { words } from '../../../node/web/words/words.js';
 
 const AGAIN_S = 2;
 
-/** @param {string} path */
-const source = async (path) => (await getOpen(path)).json();
+/** @param {string} path The tour's server lists all hospitals' transactions for this one query. */
+const source = async (path) => (await getOpen(path === '/v1/blocks' ? '/v1/blocks?limit=5' : path)).json();
 
 /**
  * Fill an element with the overview, as soon as the node answers. From then on the overview reports failures itself.

@@ -74,6 +74,7 @@ def test_one_address_leads_to_a_consent_a_read_a_revocation_and_their_traces(
         open_tour(browser, address)
         browser.see("#members", "West Hospital")
         browser.see("#health", "Consensus: PBFT")
+        assert "only other hospitals" not in browser.see("#blocks")
         check(browser)
         assert "have refused" in press_step(browser, "refusal")
         with browser.inside(".desktop iframe"):

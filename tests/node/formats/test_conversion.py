@@ -293,6 +293,15 @@ def mdm(event, own, parent="", *lines):
     return hl7_message(f"MDM^{event}", f"TXA|1|DS{'|' * 10}{own}|{parent}", *(f"OBX|1|TX|T||{each}" for each in lines))
 
 
+def test_a_letter_names_its_authors_and_says_that_it_replaces_another():
+    header = f"TXA|1|DS{'|' * 7}7^Ito^Kenji^^^Dr~8~9^Roth|||D2|D1"
+
+    letter = convert(hl7_message("MDM^T10", header, "OBX|1|TX|T||Digoxin 0.125 mg"))[0]
+
+    assert letter["author"] == [{"display": "Dr Kenji Ito"}, {"display": "Roth"}]
+    assert letter["description"] == "Replaces an earlier letter."
+
+
 def test_a_document_is_replaced_and_cancelled_by_its_number_but_not_by_an_addendum_or_a_notification():
     first = mdm("T02", "D1", "", "Dear", "colleague")
 

@@ -253,6 +253,14 @@ test('a search finds all its words in any spelling, also in letters, and says wh
 
 const filed = (name, content, type = '') => ({ hospital: 'North', content, details: { name, type, date: '2026-12-22' } });
 
+test('a search does not quote a withdrawn letter', async () => {
+  const letter = (status, text) => ({ hospital: 'North', content: {
+    resourceType: 'DocumentReference', status, content: [{ attachment: { contentType: 'text/plain', data: btoa(text) } }],
+  } });
+  const { chart } = await openChart([letter('entered-in-error', 'Digoxin 0.25 mg'), letter('current', 'Digoxin 0.125 mg')]);
+  assert.deepEqual(searched({ summary: chart.place }, 'digoxin').found.map((each) => each.match(/[\d.]+ mg/)[0]), ['0.125 mg']);
+});
+
 test('a search finds a file by its name, and calls it so', async () => {
   const { page } = await openChart([filed('Discharge letter.txt', 'Please check the potassium.'), filed('Echo report.pdf', '%PDF-1.4')]);
 

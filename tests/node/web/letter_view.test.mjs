@@ -49,6 +49,14 @@ test('the text of a message stays text, and the message as it was sent is behind
   assert.match(fold.textContent, /^Codes and converted data.*OBX\|1\|FT/s);
 });
 
+test('a message names its author, and only the lines of its table have a fixed width', async () => {
+  const prose = 'She is well.  '.repeat(12).trim();
+  const table = ['        Noon  Night', 'Insulin       24'];
+  const letter = await open(message(`${TXA}|||||7^Ito^Kenji^^^Dr`, ...[prose, ...table].map((line) => `OBX|1|FT|||${line}`)));
+  assert.match(letter.all('.letterhead')[0].wording, /Dr Kenji Ito/);
+  assert.deepEqual(letter.all('.letter-text pre').map(({ textContent }) => textContent), [`${table.join('\n')}\n`]);
+});
+
 test('no remark of a message is shown without the result that it is about', async () => {
   const letter = await open(message('OBR|1|||K^Potassium', 'OBX|1|NM|K||6.8|mmol/L||HH', 'OBX|2|TX|||Not haemolysed'));
   assert.match(letter.all('.letter-text')[0].wording, /^This is a message between computer systems/);

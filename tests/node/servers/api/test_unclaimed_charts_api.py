@@ -170,6 +170,16 @@ async def test_a_patient_whom_the_desk_has_typed_keeps_their_file_and_a_namesake
     assert await town.register(NUMBER, "urn:x|9", person=Demographics("Ida", "Roth", "1990")) == "patient.unconfirmed"
 
 
+async def test_the_desk_corrects_the_mrn_of_an_empty_chart_whose_letter_is_printed(town: Town) -> None:
+    await town.desk("/v1/patient-names", json=CARD)
+    chart = (await town.desk(FILES, json={"numbers": ["4712"]}))["patient"]
+
+    await town.desk("/v1/patient-names", json=CARD | {"number": "4721", "replaces": "4712", "patient": chart})
+
+    assert (await town.desk(FILES, params={"patient": chart}))["number"].endswith("4721")
+    assert town.north.mrn_index.owner(NUMBER) is None
+
+
 async def test_the_route_takes_the_stored_name_or_a_patient_resource(town: Town) -> None:
     assert await town.desk(FILES, json={"numbers": ["4712"]}) == "registration.incomplete"
     await town.desk("/v1/patient-names", json=CARD)
