@@ -25,7 +25,7 @@ from caretrace.client.wallet import Wallet
 from caretrace.protocol.study import EXPORT_ACTION
 from cli.consent_text import format_rule_as_act, format_rule_grantees
 from cli.layout import format_purpose, format_refusal, short_id
-from cli.summary import StatusMark, format_count
+from cli.summary import StatusMark, format_count, format_local_time
 
 Entry = TypeVar("Entry", bound=TrailLine)
 
@@ -172,6 +172,11 @@ def _is_same_act(earlier: TrailLine, later: TrailLine) -> bool:
 
 def describe_act(names: ActNames, act: Sequence[TrailLine], action: str) -> str:
     """Say what an act has done, to follow the actor's name. ``action`` tells an export from other uses of a cohort."""
+    claimed = act[0].claimed_time
+    return _describe(names, act, action) + (f", without a quorum on {format_local_time(claimed)}" if claimed else "")
+
+
+def _describe(names: ActNames, act: Sequence[TrailLine], action: str) -> str:
     entry = act[0]
     if action == "read":
         return _describe_read(act)

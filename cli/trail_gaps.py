@@ -1,4 +1,4 @@
-"""Tells the reader of an audit trail which of its entries a reopening of the ledger may have dropped."""
+"""Tells the reader of an audit trail which entries a reopening may have dropped, and that an outage's are owed."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from caretrace.client.outage import describe_owed_entries
 from caretrace.client.session import Session
 from caretrace.client.trail import lost_periods_within, period_query, watch_end_of_period
 from cli.command import CommandResult
@@ -20,7 +21,8 @@ def noting_gaps(command: Callable[..., CommandResult]) -> Callable[..., CommandR
         query = period_query(values.get("from_s"), values.get("until_s"))
         watch_end_of_period(session, query)
         periods = lost_periods_within(session, query)
-        result = command(session, **values)
+        owed = describe_owed_entries(session)
+        result = command(session, **values).with_warnings(owed)
         if not periods:
             return result
         note = "\n".join(filter(None, [result.note, *(period.describe() for period in periods)]))

@@ -44,6 +44,7 @@ from caretrace.protocol.block import (
     verify_certificate,
 )
 from caretrace.protocol.codec import Bytes32, DecodeError, Form, MemberName, Value, encode
+from caretrace.protocol.declaring import StateReader, Writes
 from caretrace.protocol.epochs import EpochError, EpochLink, Epochs, ReopenedLink, Reopening
 from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.receipt import STATE_RECEIPT_VERSION, StateProof, StateReceipt
@@ -137,12 +138,27 @@ class BlockCommit:
     validators: ValidatorSet
 
 
+class _WithEntries:
+    """Reads some entries, and all others from a state."""
+
+    def __init__(self, entries: Writes, below: StateReader) -> None:
+        self._entries = entries
+        self._below = below
+
+    def get(self, key: bytes, /) -> bytes | None:
+        return self._entries[key] if key in self._entries else self._below.get(key)
+
+
 class Ledger:
     """The committed blocks of one node.
 
     One thread commits; others may read at the same time. Methods accept heights up to the head's. They raise
     ``DatabaseCorruptError`` if stored data is damaged, and ``HistoryIncompleteError`` below ``history_from``: a ledger
     that began with a snapshot gets its older blocks gradually. Height 0 is always stored.
+
+    Attributes:
+        provisional: entries that no block has, and by which this node serves emergencies without a quorum. They are
+            only in memory, and the next block drops them. Execution and proofs never see them.
     """
 
     def __init__(self, database: Database, head: ChainHead, epochs: Epochs, history: Frontier, state: State) -> None:
@@ -156,6 +172,7 @@ class Ledger:
         self.head = head
         self.epochs = epochs
         self.state = state
+        self.provisional: Writes = {}
         self.index_store = IndexStore(database.path)
         self.history_from = load_lowest_height(database)
         self.synced_batch_count = 0
@@ -181,6 +198,11 @@ class Ledger:
         except BaseException:
             database.close()
             raise
+
+    def with_provisional(self, state: StateReader | None = None) -> StateReader:
+        """Return the newest state, or one that follows from it, with the ``provisional`` entries."""
+        below = self.state if state is None else state
+        return _WithEntries(self.provisional, below) if self.provisional else below
 
     def close(self) -> None:
         """Close the database."""
@@ -216,6 +238,7 @@ class Ledger:
         with self._committing:
             self.database.write(batch)
             self.synced_batch_count += sync
+            self.provisional = {}
             self.state.apply(commit.state)
             self._indexes.apply(commit.seen, commit.expired)
             self._history.append(history_leaf(head.digest, head.result_digest))

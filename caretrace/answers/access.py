@@ -107,6 +107,14 @@ class RecordKey(Struct, kw_only=True):
     details: Omittable[ReadDetails] = UNSET
 
 
+class OutageRead(Struct, kw_only=True):
+    """A record's data key, wrapped for the reader as in a disclosure. ``access`` fetches its ciphertext."""
+
+    access: Id
+    sealed_key: Hex
+    details: Omittable[ReadDetails] = UNSET
+
+
 class StudyView(Struct, kw_only=True):
     """A de-identified record, encrypted to the researcher, and the transaction that marks it as ``served``."""
 

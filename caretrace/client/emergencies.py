@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from caretrace.answers.emergency import Emergency, EmergencyPage, LinkedFiles
+from caretrace.client import outage
 from caretrace.client.access_limits import GENETICS_CLOSED
 from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.http import from_hex
@@ -38,6 +39,7 @@ from caretrace.protocol.emergency import (
 )
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.refusals import REFUSALS
+from caretrace.protocol.transaction import sign_body
 
 
 def find_open_emergency(
@@ -135,6 +137,7 @@ class EmergencyAccess:
         was_open: the practitioner had opened it before, so nothing was sent.
         other_files: the patient's other DIDs, as the node says; None if it did not answer. This emergency does not
             cover them, and allergies may be recorded there.
+        receipt: None without a quorum. Nobody is ``told`` then, and the emergency ends when the quorum returns.
     """
 
     id: str
@@ -143,7 +146,7 @@ class EmergencyAccess:
     told: list[str]
     was_open: bool = False
     other_files: LinkedFiles | None = None
-    receipt: Receipt
+    receipt: Receipt | None
 
 
 def emergency_from_receipt(receipt: Receipt) -> EmergencyAccess:
@@ -156,6 +159,24 @@ def emergency_from_receipt(receipt: Receipt) -> EmergencyAccess:
         told=[encode_did(event.patient), *(notice.member for notice in receipt.events_of(NoticeGiven))],
         receipt=receipt,
     )
+
+
+def emergency_of_outage(shown: Emergency, *, was_open: bool = False) -> EmergencyAccess:
+    """Return an emergency as a node without a quorum shows it."""
+    until, review_by = map(datetime.fromisoformat, (shown.until, shown.review_by))
+    return EmergencyAccess(id=shown.case, until=until, review_by=review_by, told=[], was_open=was_open, receipt=None)
+
+
+def open_in_outage(session: Session, call: PreparedTransaction[EmergencyAccess], *, another: bool) -> EmergencyAccess:
+    """Open a prepared emergency without a quorum, unless one is open and the signer does not want ``another``."""
+    key = call.key
+    payload = call.arguments
+    assert key is not None, "a practitioner signs an emergency"
+    assert isinstance(payload, OpenEmergency), "the caller has prepared an emergency"
+    if not another and (found := _fetch_open_emergency(session, key.did, payload.patient, payload.categories)):
+        return emergency_of_outage(found, was_open=True)
+    body = outage.encode_emergency(session, key, payload)
+    return emergency_of_outage(outage.send_emergency(session, body, [sign_body(body, session.open(key)["signing"])]))
 
 
 def parse_emergency_categories(codes: Iterable[str]) -> tuple[str, ...]:

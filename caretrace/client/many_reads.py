@@ -26,6 +26,7 @@ from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.fetching import fetch_ciphertext, open_resumable_download, retry_on_transient_errors
 from caretrace.client.http import from_hex
 from caretrace.client.lookup import call_operation, resolve_id_prefix
+from caretrace.client.outage import is_in_outage
 from caretrace.client.provisions import parse_purpose
 from caretrace.client.reading import (
     ContentDigest,
@@ -116,7 +117,8 @@ class BatchRecordReader:
             for batch in _batches(wanted):
                 came = self._refused(batch)
                 permitted = [each for each in batch if each.record not in came]
-                if permitted and self._session.status.protocol.version >= _MANY_READS_SINCE:
+                in_outage = self._emergency_id and is_in_outage(self._session)
+                if permitted and self._session.status.protocol.version >= _MANY_READS_SINCE and not in_outage:
                     came |= self._read_together(permitted, threads)
                 yield from came.items()
                 left = [each.record for each in batch if each.record not in came]

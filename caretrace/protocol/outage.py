@@ -6,7 +6,6 @@ reports a request to the ledger. It has all that is needed to build the request 
 """
 
 from collections.abc import Sequence
-from secrets import token_bytes
 
 from caretrace.protocol.access import DiscloseRecords
 from caretrace.protocol.codec import tagged_digest
@@ -23,11 +22,16 @@ def outage_chain_id(chain_id: bytes) -> bytes:
 
 
 def encode_request(
-    chain_id: bytes, time_s: int, payer: str, signers: Sequence[bytes], payload: OpenEmergencyByLogin | DiscloseRecords
+    chain_id: bytes,
+    nonce: bytes,
+    time_s: int,
+    payer: str,
+    signers: Sequence[bytes],
+    payload: OpenEmergencyByLogin | DiscloseRecords,
 ) -> bytes:
-    """Encode the body of a new request for its signers."""
+    """Encode the body of a request for its signers. ``nonce`` is 16 random bytes."""
     method = DECLARED[type(payload)].name
-    return encode_body(outage_chain_id(chain_id), token_bytes(16), time_s, payer, signers, method, payload)
+    return encode_body(outage_chain_id(chain_id), nonce, time_s, payer, signers, method, payload)
 
 
 def statement_of(request: Transaction) -> Statement:
@@ -45,6 +49,5 @@ def request_in(statement: Statement, chain_id: bytes) -> Transaction:
         DecodeError: the signers are not distinct, or do not match the signatures.
     """
     signing = statement.signing
-    about = (outage_chain_id(chain_id), signing.nonce, signing.time_s, signing.payer, signing.signers)
-    body = encode_body(*about, DECLARED[type(statement.request)].name, statement.request)
+    body = encode_request(chain_id, signing.nonce, signing.time_s, signing.payer, signing.signers, statement.request)
     return decode_transaction(encode_envelope(body, signing.signatures))

@@ -33,6 +33,9 @@ def check_node_health(session: Session, only_ready: bool) -> CommandResult:
     if unsaved := [each for each in conditions if each.code in UNSAVED and each.severity == "fault"]:
         fields["unsaved"] = msgspec.to_builtins(unsaved)
         text += "".join(f"\n\n{format_condition(each)}" for each in unsaved)
+    if owed := [each for each in conditions if each.code == "trail_entries_owed"]:
+        fields["owed"] = msgspec.to_builtins(owed)
+        text += f"\n\n{format_condition(owed[0])}"
 
     def summary() -> Summary:
         if only_ready:
@@ -45,10 +48,10 @@ def check_node_health(session: Session, only_ready: bool) -> CommandResult:
             losses = ", and reports no loss"
         lines = [format_with_mark(StatusMark.BAD, each) for each in reasons]
         lines += [format_condition(NodeCondition.of_alert(each)) for each in lost]
-        lines += map(format_condition, unsaved)
+        lines += map(format_condition, (*unsaved, *owed))
         body = "\n".join(lines)
         sentence = f"The node is {'not ready' if reasons else 'ready'}{losses}."
-        return Summary(sentence, body=body, mark=StatusMark.BAD if body else StatusMark.GOOD)
+        return Summary(sentence, body=body, mark=StatusMark.BAD if reasons or lost or unsaved else StatusMark.GOOD)
 
     exit_code = Exit.UNHEALTHY if reasons or lost or unsaved else Exit.OK
     return CommandResult(fields, text, exit_code=exit_code).with_summary(summary)

@@ -3,7 +3,7 @@
 Load balancers route by readiness (``/readyz``), so only faults that keep this node from serving affect it.
 
 A validator is *reached* if it is connected, and a *voter* if it has also not said that it does not vote. A node is
-*shut out* if it is not a member, or if the members refuse its key. There are four questions, which differ on purpose:
+*shut out* if it is not a member, or if the members refuse its key. There are five questions, which differ on purpose:
 
 | method | asked for | says |
 |---|---|---|
@@ -11,6 +11,7 @@ A validator is *reached* if it is connected, and a *voter* if it has also not sa
 | ``is_connected`` | verifying packs | a quorum of voters is reached, and at most two known blocks are missing |
 | ``may_be_behind`` | each request | the state may be old: not connected, or starting, or stalled |
 | ``why_no_quorum`` | people who wait for a commit | too few validators are left, and that is likely to last |
+| ``is_in_outage`` | emergencies | nothing commits, and no member that answers has newer blocks |
 
 Example: two of four validators stop. As soon as their connections end, this node has the fault ``no_quorum``, and may
 be behind. But they may only be restarting, so ``why_no_quorum`` stays empty for 20 seconds. Only after two minutes does
@@ -26,9 +27,11 @@ from caretrace.answers.status import (
     WRONG_IDENTITY,
     NodeCondition,
 )
+from caretrace.protocol.emergency import OUTAGE_SINCE
 from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.versions import how_to_support
 from node.conditions import remedy_for_member, report_condition
+from node.hospital.backup.journal.restore_point import read_restore_point
 from node.ledger.clock import TOLERATED_MS
 from node.ledger.contracts.entries import MEMBERS
 from node.ledger.contracts.members import next_key_change_ms
@@ -58,6 +61,8 @@ class NodeReadiness:
         self._name = node.config.name
         self._home = home
         self._data = home.resolve(node.config.data)
+        self._is_just_restored = (point := read_restore_point(home)) is not None and not point.is_confirmed
+        node.is_in_outage = self.is_in_outage
 
     def conditions(self) -> list[NodeCondition]:
         """Return the faults for which this node cannot serve now; empty if it is ready."""
@@ -276,6 +281,19 @@ class NodeReadiness:
             return ""
         names = ", ".join(sorted(validators.names & missing))
         return f"there is no quorum: {validators.quorum} validators must vote (missing: {names})"
+
+    def is_in_outage(self) -> bool:
+        """Tell whether this node serves emergencies by its own newest state, because nothing commits."""
+        replica = self._replica
+        if version_in_force(replica.opened.ledger.state) < OUTAGE_SINCE:
+            return False
+        if not self.why_no_quorum() and replica.driver.stalled_s <= STALLED_S_MAX:
+            return False
+        # A backup's ledger may lack restrictions that this hospital has known. Any running member has them.
+        if self._is_just_restored and not self._node.has_reached_others.is_set() and len(self.reached()) == 1:
+            return False
+        is_level = replica.state_fetch.progress is None and not replica.catch_up.blocks_behind
+        return is_level and not (self.why_shut_out() or self._node.why_out_of_service())
 
     def _lacks_quorum(self, *, may_be_lost: bool) -> list[str]:
         """Say which validators are missing for a quorum; empty if enough of them vote.

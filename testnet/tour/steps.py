@@ -234,6 +234,8 @@ def _ask(actors: TourActors) -> Iterator[TourEvent]:
         else:
             yield TourEvent("refused_otherwise", height, {"why": error.message})
     else:
+        assert reading.permitted is not None, "only emergencies read without a block"
+        assert reading.served is not None, "only emergencies read without a block"
         yield TourEvent("permitted", reading.permitted.height)
         signing = {"signers": len(reading.served.validators), "hospitals": len(actors.cluster.places)}
         yield TourEvent("served", reading.served.height, {"hospital": holder, **signing})

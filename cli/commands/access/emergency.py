@@ -32,12 +32,16 @@ import msgspec
 
 from caretrace.answers.access import AccessPermit
 from caretrace.answers.emergency import Emergency
+from caretrace.answers.status import OUTAGE_WARNING
+from caretrace.client import outage
 from caretrace.client.emergencies import (
     EmergencyAccess,
     adding_cosigner_hint_to_errors,
     emergency_from_receipt,
+    emergency_of_outage,
     fetch_linked_charts,
     find_open_emergency,
+    open_in_outage,
     parse_emergency_categories,
     prepare_emergency,
 )
@@ -67,7 +71,6 @@ from caretrace.operations.emergency import (
     OneEmergency,
     OneRefusal,
 )
-from caretrace.protocol.codec import Value
 from caretrace.protocol.codes import EMERGENCY_REASONS, PURPOSES
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.emergency import (
@@ -79,6 +82,7 @@ from caretrace.protocol.emergency import (
     Vouch,
 )
 from caretrace.protocol.ids import IdKind
+from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.transaction import Transaction, sign_body
 from cli.command import CliCommand, CommandResult
 from cli.layout import format_fields, format_table, short_id
@@ -159,13 +163,16 @@ def open_break_glass_access(
     agree. The refusal says whom to call (caretrace access vouch). They can also sign a file (--second).
 
     If you repeat the command, it opens no second emergency but shows the open one.
+
+    It also works without a quorum. Everybody is then informed when the quorum returns, and the emergency ends.
     """
     if (second_name is None) is not (draft_file is None):
         raise usage_error("--second and --for-second require each other", "--second WHO --for-second FILE")
     named = parse_emergency_categories(categories)
     key = session.only_key(who)
     patient = parse_did(find_did(session, patient_name))
-    if not another and (case := find_open_emergency(session, key.did, patient, named)):
+    in_outage = outage.is_in_outage(session)
+    if not (another or in_outage) and (case := find_open_emergency(session, key.did, patient, named)):
         told = await_commit_result(session, case.transaction, time.monotonic(), _opened_fields)
         told = replace(told, fields=told.fields | {"already_open": True}, note=_ALREADY_OPEN)
         return _with_linked_charts(session, told)
@@ -173,8 +180,15 @@ def open_break_glass_access(
     if second_name is not None and draft_file is not None:
         return _draft_for_second(session, key, second_name, call.arguments, draft_file)
     with adding_cosigner_hint_to_errors(session, key.did):
+        if in_outage:
+            return _with_linked_charts(session, _outage_result(open_in_outage(session, call, another=another)))
         told = submit_prepared(session, call, _emergency_fields)
     return _with_linked_charts(session, told)
+
+
+def _outage_result(case: EmergencyAccess) -> CommandResult:
+    fields = _emergency_fields(case) | {"status": "owed"} | ({"already_open": True} if case.was_open else {})
+    return CommandResult(fields, format_fields(fields.items())).with_warnings([OUTAGE_WARNING])
 
 
 def _ask_what_happened() -> str:
@@ -401,6 +415,8 @@ def _emergency_summary(session: Session, case: Emergency, opener: str) -> Summar
     about = {
         "reason": EMERGENCY_REASONS.get(case.reason, case.reason),
         "words": case.words or None,
+        "without a quorum since": format_local_time(case.claimed_time) if case.claimed_time else None,
+        "the ledger would refuse": refusal_of(case.would_refuse).words if case.would_refuse else None,
         "agreed by": case.second and session.wallet.shown(case.second),
         "categories": case.categories or None,
         "reading": f"permitted until {format_local_time(case.until)}" if case.permits else "has ended",
@@ -451,7 +467,7 @@ def _decrypt_justification(session: Session, transaction: str, who: str) -> str 
 _SECOND_LIFETIME_S = 3600
 
 
-def _draft_for_second(session: Session, key: Key, second_name: str, arguments: Value, file: Path) -> CommandResult:
+def _draft_for_second(session: Session, key: Key, second_name: str, arguments: Any, file: Path) -> CommandResult:
     """Sign an emergency as the first of two, and write it to a file for the second; nothing is sent.
 
     Raises:
@@ -465,7 +481,10 @@ def _draft_for_second(session: Session, key: Key, second_name: str, arguments: V
         hint = "name a physician, nurse, midwife or paramedic of another member"
         raise CareTraceError("emergency.second_not_independent", detail, field="second", hint=hint)
     signers = [key.signing_key, from_hex(other.signing_key)]
-    body = encode_transaction_body(session, payer, signers, "access.emergency", arguments, _SECOND_LIFETIME_S)
+    if outage.is_in_outage(session):
+        body = outage.encode_emergency(session, key, arguments, signers[1])
+    else:
+        body = encode_transaction_body(session, payer, signers, "access.emergency", arguments, _SECOND_LIFETIME_S)
     signature = sign_body(body, session.open(key)["signing"])
     write_partly_signed(file, body, signature)
     fields = {"status": "unsigned", "file": str(file), "second": did, "member": other.member}
@@ -493,6 +512,8 @@ def cosign_emergency(session: Session, file: Path, who: str | None, yes: bool) -
         _ask_second(session, transaction)
     body = transaction.body_bytes
     signatures = [first, sign_body(body, session.open(key)["signing"])]
+    if transaction.body.chain_id != session.genesis.chain_id:
+        return _outage_result(emergency_of_outage(outage.send_emergency(session, body, signatures)))
     started = time.monotonic()
     send(session, body, signatures)
     return await_commit_result(session, transaction.id.hex(), started, _opened_fields)

@@ -206,7 +206,8 @@ def _reading_summary(reading: Reading, out: Path | None, body: str = "") -> Summ
         (f"{name} {short_id(ground_id)}" for name, ground_id in grounds.items() if ground_id),
         reading.ground or "your own record",
     )
-    details = [why, f"access {short_id(reading.access)}", f"in the patient's trail, block {reading.served.height:,}"]
+    when = f", block {reading.served.height:,}" if reading.served else " once the quorum returns"
+    details = [why, f"access {short_id(reading.access)}", f"in the patient's trail{when}"]
     if reading.entered_in_error:
         return Summary(f"{done}. It is withdrawn as entered in error.", details, body, StatusMark.WARNING)
     # A study gets a view of the record, which the commitment does not cover.
@@ -249,13 +250,13 @@ def _reading_fields(reading: Reading, out: Path | None, of_view: Json) -> Json:
         "bytes": reading.size_bytes,
         "sha256": reading.sha256,
         "access": reading.access,
-        "served": reading.served.transaction,
+        "served": reading.served and reading.served.transaction,
         "consent": reading.consent,
         **({"ground": reading.ground} if reading.ground else {}),
         "study": reading.study,
         "case": reading.case,
-        "height": reading.served.height,
-        "transaction": reading.permitted.transaction,
+        "height": reading.served and reading.served.height,
+        "transaction": reading.permitted and reading.permitted.transaction,
         "status": "ok",
         "file": None if out is None else str(out),
         "newest": reading.newest,

@@ -21,6 +21,7 @@ class MemberContext:
 
     Attributes:
         is_current: tells whether the ledger has reached the other members since the start, and is not behind now.
+        is_in_outage: tells whether this node serves emergencies without a quorum now.
     """
 
     custodian: Custodian
@@ -30,6 +31,7 @@ class MemberContext:
     peers: Peers
     clock: NodeClock
     is_current: Callable[[], bool]
+    is_in_outage: Callable[[], bool] = lambda: False
 
     @property
     def member(self) -> str:
@@ -38,8 +40,8 @@ class MemberContext:
 
     @property
     def state(self) -> StateReader:
-        """The state after the newest block."""
-        return self.ledger.state
+        """The state after the newest block. In an outage, it also has the emergencies that were opened since."""
+        return self.ledger.with_provisional()
 
     def wall_ms(self) -> int:
         """Return the real time, for what is not on the ledger."""

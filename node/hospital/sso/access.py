@@ -109,6 +109,7 @@ _WITHHELD = {
     "access.not_found": FailureKind.NOT_FOUND,
     "access.not_served": FailureKind.UNAVAILABLE,
     "mempool.full": FailureKind.BUSY,
+    "outage.none": FailureKind.UNAVAILABLE,
     SealError.code: FailureKind.BAD_CUSTODIAN,
     "custodian.no_trace": FailureKind.BAD_CUSTODIAN,
     "record.damaged": FailureKind.DAMAGED,
@@ -295,7 +296,8 @@ class ReadPermitService:
     ) -> dict[str, _Disclosed]:
         """Have records of one patient and one custodian disclosed. This login can use their permits again."""
         keys = {each.record: each for each in wanted}
-        if refusal := refusal_without_quorum(self._services.runtime):
+        in_outage = common.emergency_id is not None and self._services.context.is_in_outage()
+        if not in_outage and (refusal := refusal_without_quorum(self._services.runtime)):
             return dict.fromkeys(map(IdKind.RECORD.id, keys), refusal)
         answered = trio.Event()
         began_s = trio.current_time()
@@ -314,11 +316,13 @@ class ReadPermitService:
             emergency_id=common.emergency_id,
             login=await self._log_request(user, common.patient),
             on_signed=on_signed,
+            in_outage=in_outage,
         )
 
         def is_progressing() -> bool:
             # A permit and its serving each get ``PATIENCE_S``. This does the work of both.
-            is_early = trio.current_time() < began_s + 2 * PATIENCE_S and not self._services.runtime.why_not_ready()
+            is_ready = in_outage or not self._services.runtime.why_not_ready()
+            is_early = is_ready and trio.current_time() < began_s + 2 * PATIENCE_S
             return is_early or any(map(self._services.context.peers.is_answering, read.asked_holders))
 
         try:
@@ -400,7 +404,8 @@ class ReadPermitService:
         codes = await self._refusals(user, new, first.purpose, given)
         found = {wanted: _ExpectedDecision(given, codes.get(wanted.record, "")) for wanted in new}
         # After a standstill of block time, the holder may have ended a consent that the ledger still honours.
-        in_doubt = self._services.context.clock.has_stood_still
+        # Without a quorum, no consent can be served.
+        in_doubt = self._services.context.clock.has_stood_still or self._services.context.is_in_outage()
         unsure = [wanted for wanted in new if in_doubt or found[wanted].code]
         patients = () if given else {new[wanted].patient for wanted in unsure}
         for patient in patients:
@@ -422,7 +427,7 @@ class ReadPermitService:
             emergency_id,
         )
         return await in_thread(
-            lambda: predict_refused_reads(self._ledger.state, user.did, records, *about), reads_only=True
+            lambda: predict_refused_reads(self._services.context.state, user.did, records, *about), reads_only=True
         )
 
     def _room(self, user: UserWithKeys, common: _BatchKey) -> int:
@@ -533,7 +538,7 @@ class ReadPermitService:
 
     def _refusal_of(self, permit: AccessEntry, record: RecordEntry, in_ms: int = 0) -> str:
         now_ms = self._services.context.clock.now_for_block(permit.height)
-        return permit_refusal_code(self._ledger.state, permit, record, now_ms + in_ms)
+        return permit_refusal_code(self._services.context.state, permit, record, now_ms + in_ms)
 
     def _to_permit(self, access: bytes, entry: AccessEntry, record: RecordEntry) -> Permit:
         return Permit(

@@ -152,7 +152,7 @@ class BatchRecordReader:
         """Have the hospitals ask their EHRs again if allergies or medicines are read by their ids."""
         services = self._services
         kinds = defaultdict[bytes, set[str]](set)
-        state = services.ledger.state
+        state = services.context.state
         for text in records:
             # The read itself refuses an id that is not valid.
             with suppress(SsoRequestError):
@@ -219,6 +219,7 @@ class BatchRecordReader:
     ) -> dict[str, bool]:
         """Read records of one patient into ``found``. Return for each withheld one whether its request was new."""
         wanted = PermitRequest(records=tuple(records), purpose=purpose, case=emergency_id)
+        traces = traces and not self._services.context.is_in_outage()  # A refusal needs a block.
         # Concurrent single reads share blocks anyway, and each announcement costs a request.
         is_announced = self._reading == 1 or len(records) > 1
         discloses = may_disclose and version_in_force(self._services.ledger.state) >= DISCLOSURES_SINCE

@@ -20,6 +20,7 @@ from nacl.utils import random
 from caretrace.keys.encryption import SealError, open_disclosed_keys
 from caretrace.protocol.access import DISCLOSED_MAX, DiscloseRecords
 from caretrace.protocol.declaring import DECLARED
+from caretrace.protocol.outage import encode_request
 from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.transaction import encode_body, sign_body, transaction_id
 from node.hospital.member.batching import run_concurrently
@@ -57,6 +58,7 @@ class DisclosureReadOperation:
     Attributes:
         on_signed: gets each transaction and its records, before a holder sees it.
         results: by record, as far as the holders have answered.
+        in_outage: the requests are those of ``caretrace.protocol.outage``.
         asked_holders: the members that were sent a request.
     """
 
@@ -67,6 +69,7 @@ class DisclosureReadOperation:
     emergency_id: bytes | None
     login: bytes
     on_signed: Callable[[SentTransaction, Sequence[bytes]], None]
+    in_outage: bool
     results: dict[bytes, DisclosedRecord | ReadError] = field(default_factory=dict)
     asked_holders: set[str] = field(default_factory=set)
 
@@ -104,10 +107,12 @@ class DisclosureReadOperation:
     async def _ask_holder(self, holder: str, records: Sequence[bytes]) -> None:
         """Ask again without the records that the holder withholds, until each has a result."""
         self.asked_holders.add(holder)
+        fetcher = self.services.record_fetcher
+        disclose = fetcher.disclose_in_outage if self.in_outage else fetcher.disclose
         try:
             while records:
                 request = self._sign(holder, records)
-                response, committed = await self.services.record_fetcher.disclose(holder, request, records)
+                response, committed = await disclose(holder, request, records)
                 answered = self._unwrap(response, committed)
                 self.results |= answered
                 records = [record for record in records if record not in answered]
@@ -126,15 +131,13 @@ class DisclosureReadOperation:
         payload = DiscloseRecords(tuple(records), holder, self.purpose, self.emergency_id, self.login)
         signers = (public_key_of(seed), load_member(context.state, holder).service_key)
         until_s = context.now_s() + TRANSACTION_LIFETIME_S
-        body = encode_body(
-            chain_id=context.custodian.chain_id,
-            nonce=random(NONCE_BYTES),
-            not_after_s=until_s,
-            payer=self.user.person.member,
-            signers=signers,
-            method=DECLARED[DiscloseRecords].name,
-            arguments=payload,
-        )
+        chain_id = context.custodian.chain_id
+        payer = self.user.person.member
+        if self.in_outage:
+            body = encode_request(chain_id, random(NONCE_BYTES), context.now_s(), payer, signers, payload)
+        else:
+            method = DECLARED[DiscloseRecords].name
+            body = encode_body(chain_id, random(NONCE_BYTES), until_s, payer, signers, method, payload)
         self.on_signed(SentTransaction(transaction_id(body), until_s, envelope=b""), records)
         return DisclosureRequest(body, sign_body(body, seed), context.ledger.head.height)
 

@@ -9,8 +9,9 @@ which the physician reads to that colleague. The colleague *vouches*, and the ph
 from weakref import WeakValueDictionary
 
 import trio
+from nacl.utils import random
 
-from caretrace.answers.status import MAY_YET_OPEN
+from caretrace.answers.status import MAY_YET_OPEN, NO_QUORUM_HINT
 from caretrace.keys.encryption import SealError, Words, seal_words
 from caretrace.protocol.block import Outcome
 from caretrace.protocol.declaring import DECLARED
@@ -24,9 +25,13 @@ from caretrace.protocol.emergency import (
     how_to_get_a_second,
 )
 from caretrace.protocol.ids import IdKind
+from caretrace.protocol.outage import encode_request
 from caretrace.protocol.refusals import explain
-from caretrace.protocol.transaction import derived_id
+from caretrace.protocol.signatures import public_key_of
+from caretrace.protocol.transaction import derived_id, encode_envelope, sign_body
+from node.hospital.member.custodian import NONCE_BYTES, ReleaseRefusedError
 from node.hospital.member.threads import in_thread
+from node.hospital.records.release.outage import NO_OUTAGE
 from node.hospital.services import NodeServices
 from node.hospital.sso.schemas import (
     Agreement,
@@ -39,6 +44,7 @@ from node.hospital.sso.schemas import (
 )
 from node.hospital.sso.tokens import require_recent_login
 from node.hospital.sso.users import LoginJournal, SentTransaction, UserTransactionSender, UserWithKeys, require_accepted
+from node.hospital.vault.errors import VaultUnreachableError
 from node.ledger.contracts.emergency import CASES, EmergencyEntry, emergency_permits_reads
 from node.ledger.contracts.entries import CUSTODIANS, MEMBER_NAMES, MEMBERS, PEOPLE, Patient, latest_successor_or_self
 from node.ledger.contracts.protocol import version_in_force
@@ -67,7 +73,7 @@ class BreakGlassService:
 
     def active_emergencies(self, did: bytes, patient: bytes) -> list[tuple[bytes, EmergencyEntry]]:
         """Return a person's emergencies that now permit reading a patient's records, newest first."""
-        state = self._ledger.state
+        state = self._services.context.state
         clock = self._services.context.clock
         ids = [IdKind.CASE.parse(each.case) for each in list_emergencies(state, did, clock.now_ms()).cases]
         found = [(case, entry) for case in ids if (entry := CASES.get(state, case)) is not None]
@@ -81,7 +87,8 @@ class BreakGlassService:
 
     def has_active_emergency(self, did: bytes) -> bool:
         """Tell whether one of a person's newest emergencies now permits reading, for whichever patient."""
-        newest = list_emergencies(self._ledger.state, did, self._services.context.now_ms(), limit=_NEWEST_EMERGENCIES)
+        context = self._services.context
+        newest = list_emergencies(context.state, did, context.now_ms(), limit=_NEWEST_EMERGENCIES)
         return any(each.permits for each in newest.cases)
 
     async def open(self, user: UserWithKeys, request: EmergencyRequest) -> Emergency:
@@ -96,14 +103,17 @@ class BreakGlassService:
         # Each emergency must be reviewed, so a client that asks twice opens only one.
         async with self._sending.setdefault((user.did, did), trio.Lock()):
             sent = self._opening.get((user.did, did))
-            if sent is None or not self._sender.is_pending(sent):
+            in_outage = self._services.context.is_in_outage()
+            if sent is None or in_outage or not self._sender.is_pending(sent):
                 for case, entry in self.active_emergencies(user.did, did):
                     # One whose review is already due is not reused.
                     if self._services.context.now_ms() < entry.review_by_ms:
-                        return Emergency(case=IdKind.CASE.id(case), until_s=entry.until_ms // 1000)
+                        return Emergency(case=IdKind.CASE.id(case), until_s=entry.until_ms // 1000, in_outage=in_outage)
                 login = await in_thread(self._journal.record_login, user.login, self._services.wall_ms() // 1000)
                 justification = self._encrypt_justification(user, did, request.words)
                 payload = OpenEmergencyByLogin(did, request.reason, (), justification, login)
+                if in_outage:
+                    return await self._open_in_outage(user, payload)
                 self._opening[user.did, did] = sent = await self._sender.send(payload, [user.keys.signing])
         # Repeated requests wait together, outside the lock, and get the same outcome.
         outcome = await self._sender.wait(sent, MAY_YET_OPEN)
@@ -116,6 +126,21 @@ class BreakGlassService:
         opened = CASES.get(self._ledger.state, case)
         assert opened is not None, "an opened emergency is in the state"
         return Emergency(case=IdKind.CASE.id(case), until_s=opened.until_ms // 1000)
+
+    async def _open_in_outage(self, user: UserWithKeys, payload: OpenEmergencyByLogin) -> Emergency:
+        context = self._services.context
+        now_s = context.now_s()
+        seed = user.keys.signing
+        signing = (random(NONCE_BYTES), now_s, user.person.member, [public_key_of(seed)])
+        body = encode_request(context.custodian.chain_id, *signing, payload)
+        try:
+            case = await self._services.outage_log.open_emergency(encode_envelope(body, [sign_body(body, seed)]))
+        except ReleaseRefusedError as error:
+            is_passing = error.code in (NO_OUTAGE, VaultUnreachableError.code)
+            failure = FailureKind.UNAVAILABLE if is_passing else FailureKind.NOT_PERMITTED
+            raise SsoRequestError(failure, error.code, str(error), hint=NO_QUORUM_HINT) from None
+        until_s = now_s + self._services.genesis.parameters.case_s
+        return Emergency(case=IdKind.CASE.id(case), until_s=until_s, in_outage=True)
 
     async def vouch(self, user: UserWithKeys, request: VouchRequest) -> Agreement:
         """Agree to the emergency that a practitioner of another hospital is about to open.

@@ -99,7 +99,7 @@ async def _find_reload_gaps(
 
     The end of an exclusion does not count, because the gap would reveal that there was one.
     """
-    state = services.ledger.state
+    state = services.context.state
     search = services.record_search
     now_ms = services.wall_ms()
     bound_ms = DateFilterAndSort(request.kind, request.dates, request.order).polled_since_ms

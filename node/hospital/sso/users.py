@@ -552,7 +552,9 @@ class UserEnrolmentService:
             raise SsoRequestError(
                 FailureKind.NOT_PERMITTED, code, "the hospital has ended this person's enrolment", hint=USUAL_HINT
             )
-        is_good = person.valid_until_s >= now_s + RENEWED_S and person.role == login.role
+        # An enrolment that is only due for its renewal must not wait for a quorum.
+        is_due = person.valid_until_s < now_s + RENEWED_S and (code or not self._services.context.is_in_outage())
+        is_good = not is_due and person.role == login.role
         return person if is_good else None
 
     async def _enrol(self, keys: StaffSecretKeys, role: str) -> None:

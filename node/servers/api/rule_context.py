@@ -42,7 +42,7 @@ class AuthorizationContext:
     @property
     def state(self) -> StateReader:
         """The newest state of the ledger."""
-        return self.ledger.state
+        return self.ledger.with_provisional()
 
     @property
     def is_own_staff(self) -> bool:

@@ -13,7 +13,7 @@ _TAGS = {
     "records": r"\w+ /v1/([\w-]*records?|charts|erasures|corrections|patient-numbers|labels?|accesses)\b.*"
     r"|\w+ /v1/(vault|source)\b.*",
     "consents": r"\w+ /v1/(consents|care-teams|requests|treatments)\b.*",
-    "emergencies": r"\w+ /v1/(cases|refused-emergencies)\b.*",
+    "emergencies": r"\w+ /v1/(cases|refused-emergencies|outage)\b.*",
     "research": r"\w+ /v1/(studies|research|ethics-boards)\b.*",
     "messages": r"\w+ /v1/messages\b.*",
     "audit": r"\w+ /v1/(audit|looks|officer|login-proofs)\b.*",

@@ -8,6 +8,7 @@ export const FORMS = {
   'access.ask': 'patient purpose categories until_s words login',
   'access.emergency': 'patient reason categories words',
   'access.emergency/2': 'patient reason categories words login',
+  'access.past_emergency': 'request:access.emergency/2 signing',
   'access.received': 'access',
   'access.received/2': 'accesses',
   'access.request': 'record purpose case',

@@ -234,7 +234,8 @@ export async function wordsOf(me, network, transaction) {
   const opened = await provenIfKept(me, network, transaction);
   if (!opened) return null;
   const { patient, practitioner } = event(opened, 'emergency.opened');
-  const [, sealed] = argumentsOf(opened).words.find(([reader]) => same(reader, me.sealingPublic)) ?? [];
+  const given = argumentsOf(opened);
+  const [, sealed] = (given.request ?? given).words.find(([reader]) => same(reader, me.sealingPublic)) ?? [];
   return sealed ? openWords(me, network, patient, practitioner, sealed) : null;
 }
 

@@ -18,8 +18,9 @@ export function show(here) {
   const open = doing(async (form) => {
     const { reason, words: said } = Object.fromEntries(new FormData(form));
     say(words('app.signing'));
+    let opened;
     try {
-      await breakGlass(here.me, here.network, patient, reason, said);
+      opened = await breakGlass(here.me, here.network, patient, reason, said);
     } catch (error) {
       const why = error.code === 'emergency.second_needed' && WHY_SECOND.find((name) => name in error.facts);
       if (!why) throw error;
@@ -29,7 +30,7 @@ export function show(here) {
       return;
     }
     justOpened.add(patient);
-    if (await here.go('patient', patient)) say(words('glass.done'));
+    if (await here.go('patient', patient)) say(words(opened?.in_outage ? 'glass.doneInOutage' : 'glass.done'));
   });
   const facts = ['glass.told', 'glass.judged', 'glass.ends'];
   return [

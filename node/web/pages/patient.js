@@ -105,7 +105,7 @@ async function recordsOf(here, patient, isFromEhr) {
   const { me, names } = here;
   // The name and the overview each wait for other hospitals, so both are requested at once.
   const listing = RecordFile.of(here, patient, (batch) => splitByChart(me, patient, batch, cases));
-  const [{ cases }, silent] = await Promise.all([get(me, '/v1/cases', { practitioner: me.did }), names.lookPatients([patient]), Promise.allSettled([listing])]);
+  const [{ cases, in_outage: isInOutage }, silent] = await Promise.all([get(me, '/v1/cases', { practitioner: me.did }), names.lookPatients([patient]), Promise.allSettled([listing])]);
   const isNamed = names.hasPatient(patient);
   const emergency = cases.find((each) => each.patient === patient && each.permits);
   const warnings = h('div', { id: 'warnings' });
@@ -139,6 +139,7 @@ async function recordsOf(here, patient, isFromEhr) {
   const records = recordsPlace(file, warnings, justOpened.delete(patient) || isFromEhr, others);
   return [
     heading(),
+    isInOutage && h('p', { class: 'card alarm', id: 'outage', role: 'alert' }, words(emergency ? 'banner.outage' : 'banner.outageClosed')),
     others && otherFiles(here, others, cases),
     emergency && file.overview.scope?.includes('genetics') === false && h('p', { id: 'no-genetics' }, words('patient.noGenetics')),
     !emergency && file.overview.scope && await scopeLine(here, patient, file.overview.scope),

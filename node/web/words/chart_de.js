@@ -506,6 +506,8 @@ export default {
   'banner.formerNumber': 'früher Patientennr. {number}',
   'banner.unanswered': 'Keine Angaben zur Person kamen von: {hospitals}.',
   'banner.noDetails': 'Geschlecht und Patientennummer konnten nicht geladen werden.',
+  'banner.outage': 'Zu wenige Krankenhäuser sind verbunden. Die neuesten Sperren und Einträge dieser Person können fehlen. Was Sie lesen, wird ihr gemeldet, sobald die Verbindung wieder besteht. Dieser Notfallzugriff endet dann.',
+  'banner.outageClosed': 'Zu wenige Krankenhäuser sind verbunden. Bis dahin lassen sich Einträge nur im Notfall öffnen.',
   'banner.emergency': 'Notfallzugriff bis {time}',
   'banner.breakGlass': 'Notfall: ohne Einwilligung öffnen',
   'banner.none': 'Kein Eintrag in den geladenen Daten',

@@ -506,6 +506,8 @@ export default {
   'banner.formerNumber': 'formerly MRN {number}',
   'banner.unanswered': 'No details came from {hospitals}.',
   'banner.noDetails': 'Sex and MRN could not be loaded.',
+  'banner.outage': 'Too few hospitals are connected. The patient’s newest restrictions and records may be missing. What you read is reported to the patient when they are back, and this emergency access then ends.',
+  'banner.outageClosed': 'Too few hospitals are connected. Until they are back, records open only in an emergency.',
   'banner.emergency': 'Emergency access until {time}',
   'banner.breakGlass': 'Emergency: open without consent',
   'banner.none': 'None in loaded records',

@@ -4,6 +4,7 @@
   withholds, and the reader signs the rest. So a withheld record does not count as read, and spends no use of a consent.
 * Keys leave only after the commit, and after each record has been checked again.
 * A signed list releases its keys once.
+* Without a quorum, an emergency takes the same steps, and ``outage`` stores the list in place of the ledger.
 """
 
 import logging
@@ -22,9 +23,11 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import DETAIL_CHARACTERS_MAX, PeerRefusal, ReleaseRefusedError, to_peer_refusal
 from node.hospital.records.release.expected_permits import simulate_transaction
 from node.hospital.records.release.key_release import KeyReleaseService
+from node.hospital.records.release.outage import OutageLog
 from node.hospital.records.release.read_messages import (
     CONTENTS_BYTES_MAX,
     DISCLOSE_SERVICE,
+    OUTAGE_DISCLOSE_SERVICE,
     DisclosedContent,
     DisclosureRequest,
     DisclosureResponse,
@@ -49,12 +52,17 @@ class DisclosureService:
     """Discloses this member's records to readers at all members, including its own."""
 
     def __init__(
-        self, context: MemberContext, releases: KeyReleaseService, pending_state: Callable[[], StateReader]
+        self,
+        context: MemberContext,
+        releases: KeyReleaseService,
+        pending_state: Callable[[], StateReader],
+        outage_log: OutageLog,
     ) -> None:
         """``pending_state`` returns the state after the revocations that are still pending."""
         self._context = context
         self._releases = releases
         self._pending_state = pending_state
+        self.outage_log = outage_log
         self._under_way: dict[bytes, Transaction] = {}
         self._gathering = SubmissionBarrier()
 
@@ -73,16 +81,28 @@ class DisclosureService:
 
         return tuple(await run_concurrently([partial(answer, request) for request in requests]))
 
+    @OUTAGE_DISCLOSE_SERVICE.handler
+    async def on_outage_request(
+        self, peer: str, request: DisclosureRequest
+    ) -> tuple[DisclosureResponse | PeerRefusal, bytes | None]:
+        """Answer a request of an outage. With the signature, the reader's member can report the read too."""
+        try:
+            response = await self.disclose(peer, request, in_outage=True)
+        except ReleaseRefusedError as error:
+            log.warning("a disclosure to %s without a quorum is refused: %s", peer, error.code)
+            return to_peer_refusal(error), None
+        return response, sign_body(request.body, self._context.custodian.service_seed) if response.contents else None
+
     async def disclose(
-        self, peer: str, request: DisclosureRequest, room_bytes: int = CONTENTS_BYTES_MAX
+        self, peer: str, request: DisclosureRequest, room_bytes: int = CONTENTS_BYTES_MAX, *, in_outage: bool = False
     ) -> DisclosureResponse:
         """Commit a disclosure, and return its keys, with ``room_bytes`` of ciphertext for each 64 records.
 
         Raises:
             ReleaseRefusedError: the whole request is refused, or the ledger has not committed it in time.
         """
-        await self._releases.wait_until_ready(request.height)
-        transaction = self._countersign(peer, request)
+        await self._releases.wait_until_ready(request.height, in_outage=in_outage)
+        transaction = self._countersign(peer, request, in_outage=in_outage)
         # Attack: a member repeats a signed request, and reads twice with one trace.
         is_committed = self._context.ledger.is_replay(transaction.id, transaction.body.not_after_s)
         if is_committed or transaction.id in self._under_way:
@@ -94,13 +114,16 @@ class DisclosureService:
         finally:
             del self._under_way[transaction.id]
 
-    def _countersign(self, peer: str, request: DisclosureRequest) -> Transaction:
+    def _countersign(self, peer: str, request: DisclosureRequest, *, in_outage: bool) -> Transaction:
         """Return the transaction with both signatures. It must not leave this node before its records are checked."""
         context = self._context
         custodian = self._context.custodian
         envelope = encode_envelope(request.body, (request.signature, sign_body(request.body, custodian.service_seed)))
         try:
-            transaction = decode_includable_transaction(envelope, custodian.chain_id, context.now_s(), verify=True)
+            if in_outage:
+                transaction = self.outage_log.require_fresh(envelope)
+            else:
+                transaction = decode_includable_transaction(envelope, custodian.chain_id, context.now_s(), verify=True)
             check_method_in_protocol_version(transaction, context.state)
         except AdmissionError as error:
             raise ReleaseRefusedError(error.code, error.detail) from None
@@ -135,10 +158,14 @@ class DisclosureService:
             is_emergency = event.case is not None
             if not is_emergency and not is_full:
                 await self._gathering.wait(self._count_requested_by(reader_key))
-        outcome = await self._releases.servings.commit_envelope(transaction.envelope)
-        committed = load_disclosure(context.ledger, transaction.id)
-        if committed is None:
-            return self._explain_refusal(transaction, outcome.code)
+        if transaction.body.chain_id == self.outage_log.chain_id:
+            committed: Disclosure | None = await self.outage_log.keep_read(transaction.envelope)
+        else:
+            outcome = await self._releases.servings.commit_envelope(transaction.envelope)
+            committed = load_disclosure(context.ledger, transaction.id)
+            if committed is None:
+                return self._explain_refusal(transaction, outcome.code)
+        assert committed is not None, "the read has its trace"
         opened = await self._releases.opener.check_again(peer, opened, committed.permit_writes())
         return self._release(committed, records, opened)
 

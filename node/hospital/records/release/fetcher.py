@@ -30,7 +30,7 @@ from msgspec.structs import replace as replace_fields
 from caretrace.protocol.access import disclosed_access_id
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.study import EXPORT_SINCE
-from caretrace.protocol.transaction import transaction_id
+from caretrace.protocol.transaction import encode_envelope, transaction_id
 from node.hospital.member.batching import RequestBatcher, run_concurrently
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import CiphertextChunk, PeerRefusal, PeerUnreachableError, ReleaseRefusedError
@@ -48,6 +48,7 @@ from node.hospital.records.release.read_messages import (
     GROUPED_READS_MAX,
     KEY_SERVICE,
     KEYS_SERVICE,
+    OUTAGE_DISCLOSE_SERVICE,
     CiphertextRequest,
     DisclosureRequest,
     DisclosureResponse,
@@ -164,6 +165,25 @@ class RecordFetcher:
         if committed is None:
             raise self._no_trace_error(holder, first_access)
         return response, committed
+
+    async def disclose_in_outage(
+        self, holder: str, request: DisclosureRequest, records: Sequence[bytes]
+    ) -> tuple[DisclosureResponse, Disclosure | None]:
+        """Like ``disclose``, for a request of an outage. Keys are passed on only once this node has stored it too."""
+        member = self._context.member
+        outage_log = self._disclosures.outage_log
+        if holder == member:
+            response = await self._disclosures.disclose(holder, request, in_outage=True)
+            return response, outage_log.disclosure_of(transaction_id(request.body)) if response.contents else None
+        outage_log.require_outage()
+        answer, signature = await self._ask(holder, OUTAGE_DISCLOSE_SERVICE, request, attempts=1)
+        if isinstance(answer, PeerRefusal):
+            raise self._refusal(holder, answer)
+        if not _is_response_to(records, answer) or bool(answer.contents) != bool(signature):
+            raise self._unreachable(holder, "its response is about other records, or is not signed")
+        if signature is None:
+            return answer, None
+        return answer, await outage_log.keep_read(encode_envelope(request.body, (request.signature, signature)))
 
     async def _send_disclosures(
         self, holder: str, requests: Sequence[DisclosureRequest]

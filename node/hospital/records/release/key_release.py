@@ -201,7 +201,7 @@ class KeyReleaseService:
         Raises:
             ReleaseRefusedError: that member has no valid permit, or the record is damaged or missing here.
         """
-        await self.wait_until_ready(request.height)
+        await self.wait_until_ready(request.height, in_outage=self.servings.are_provisional([request.access]))
         located = await self._locate_record(peer, request.access)
         permitted = self._permits.require_permitted(peer, request.access, self._context.state, located)
         # Attack: a peer sends an offset that is too large for the file system. Answer that nothing is left to read.
@@ -264,7 +264,7 @@ class KeyReleaseService:
             ReleaseRefusedError: this node is behind, or the permits belong to several readers. Errors of single records
                 are in the response.
         """
-        await self.wait_until_ready(request.height)
+        await self.wait_until_ready(request.height, in_outage=self.servings.are_provisional(request.accesses))
         permits = self._permits_of_one_reader(request.accesses)
         contents_bytes = room_bytes if request.with_contents else 0
         async with self.servings.turn(request.accesses[0]):
@@ -316,18 +316,20 @@ class KeyReleaseService:
         """
         await self.servings.commit(ReleaseLabels(patient, member))
 
-    async def wait_until_ready(self, height: int) -> None:
+    async def wait_until_ready(self, height: int, *, in_outage: bool = False) -> None:
         """Wait until this node has the requester's newest block, and the blocks that the others had at its start.
 
         Attack: a holder that has destroyed its key asks a node that was restored from a backup, and does not know yet
         that the record was erased.
 
+        ``in_outage``, a quorum cannot be asked. The outage began with the blocks of all members that answer.
+
         Raises:
             ReleaseRefusedError: this takes too long. The requester may ask again.
         """
-        with trio.move_on_after(LEDGER_LAG_S):
+        with trio.move_on_after(0 if in_outage else LEDGER_LAG_S):
             await self.checked.wait()
-        if not self.checked.is_set():
+        if not (in_outage or self.checked.is_set()):
             detail = "the custodian's node is still catching up on erasures after its start; try again"
             raise ReleaseRefusedError(VaultUnreachableError.code, detail)
         if not await self._context.catch_up(height):

@@ -168,6 +168,16 @@ DISCLOSE_SERVICE: PeerRpcMethod[tuple[DisclosureRequest, ...], tuple[DisclosureR
     )
 )
 """Takes one full page, or the small requests of several readers."""
+OUTAGE_DISCLOSE_SERVICE: PeerRpcMethod[DisclosureRequest, tuple[DisclosureResponse | PeerRefusal, bytes | None]] = (
+    PeerRpcMethod(
+        "custody.outage_disclose",
+        Form(DisclosureRequest, BODY_BYTES_MAX + 128),
+        Form(tuple[DisclosureResponse | PeerRefusal, Bytes64 | None], 5 * CONTENTS_BYTES_MAX),
+        KEY_TIMEOUT_S,
+        priority=Priority.READER,
+    )
+)
+"""Takes a request of an outage. If keys are released, the response also has the holder's signature of it."""
 
 
 class ForwardedReadRequest(Value, frozen=True):

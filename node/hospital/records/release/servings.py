@@ -142,10 +142,16 @@ class ServingRecorder:
             raise ReleaseRefusedError(code or "access.not_served", detail)
         return outcome
 
+    def are_provisional(self, accesses: Iterable[bytes]) -> bool:
+        """Tell whether these permits were given in the present outage, so that no block has them."""
+        return all(ACCESSES.key(access) in self._context.ledger.provisional for access in accesses)
+
     def transaction_of(self, access_id: bytes, height: int) -> bytes:
-        """Return the transaction that has served a permit. It is looked up once for all permits of that transaction."""
+        """Return the transaction that has served a permit, or zeros in an outage. Each is looked up only once."""
         if known := self._served_in.get(access_id):
             return known
+        if self.are_provisional([access_id]):
+            return bytes(32)
         if disclosure := find_disclosure_of(self._context.ledger, access_id):
             for other in disclosure.accesses:
                 self._served_in.put(other, disclosure.transaction)

@@ -65,16 +65,19 @@ async function emergencyRow(here, emergency, isUnfolded) {
   const until = isCutShort ? reviewed : emergency.until;
   const isOver = status === 'unjustified' || Date.parse(until) <= nowS() * 1000;
   const { name, about } = names.person(practitioner, emergency.actor_role);
+  // An emergency of an outage was over when it was reported.
+  const opened = (Date.parse(emergency.until) < Date.parse(emergency.time) && emergency.claimed_time) || emergency.time;
   const row = {
     badge: iconBadge('alert'),
     title: words(isOver ? 'seen.emergencyEnded' : 'seen.emergency'),
-    deed: [wordsWith('seen.openedOn', { who: html`<b>${name}</b>`, day: shortDay(emergency.time) }), ' ', words(reviewer ? verdict : 'seen.mustReview', judge)],
+    deed: [wordsWith('seen.openedOn', { who: html`<b>${name}</b>`, day: shortDay(opened) }), ' ', words(reviewer ? verdict : 'seen.mustReview', judge)],
   };
   const facts = () => factList([
     [words('about.who'), [name, smallPrint(about)]],
     [words('about.agreed'), second && [words('seen.agreed', { who: names.person(second).name }), smallPrint(names.person(second).about)]],
     [words('about.reason'), said ? html`<q>${said}</q>` : words(failure ? 'seen.noReason' : 'seen.reasonElsewhere')],
-    [words('about.when'), words(isOver ? 'seen.over' : 'seen.until', { time: time(emergency.time), until: time(until) })],
+    [words('about.when'), words(isOver ? 'seen.over' : 'seen.until', { time: time(opened), until: time(until) })],
+    [words('about.reported'), opened !== emergency.time && words('seen.outage', { time: time(emergency.time) })],
     [words('about.review'), !reviewer && words(verdict, judge)],
   ]);
   const proof = here.offers('receipt') && emergency.transaction && html`<a class="link" href="#receipt/${emergency.transaction}">${words('seen.proof')}</a>`;

@@ -54,6 +54,8 @@ async function dueCard(here, each) {
       : words(each.overdue ? 'judge.overdue' : 'judge.due', { day: day(each.review_by) })),
     h('div', {}, h('p', {}, wordsWith('judge.opened', places(here, each))),
       h('p', { class: 'soft' }, names.person(each.practitioner).about, h('br'), time(each.time))),
+    each.claimed_time && h('p', { class: 'outage' }, words('judge.outage', { time: time(each.claimed_time) }), ' ',
+      words(each.would_refuse ? 'judge.wouldRefuse' : 'judge.wouldPermit', { code: each.would_refuse })),
     said && h('div', { class: 'tight' }, h('p', { class: 'soft' }, words('seen.wrote')), h('blockquote', {}, said)),
     readings?.length ? summary(words('judge.read', { what: counted(readings) }),
       h('ul', { class: 'lines' }, together(readings, () => '').map((same) => h('li', {},

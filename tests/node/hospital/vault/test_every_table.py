@@ -149,6 +149,7 @@ class FullHospital(Merger):
             "new id of ": (ANY_ID, {}),
             "number at the source of ": ("Patient/1", {}),
             "otherstaff": (ANY_ID, {}),
+            "outage": (ANY_ID, {}),
             "patients with lost MRNs": (ONLY, {"patients": (ANY_ID,)}),
             "position of ": (b"a queue", {}),
             "record called ": (b"an id", {}),

@@ -37,7 +37,9 @@ class Outage(Glass):
         return super().emergency(*signers, words=WORDS, **other)
 
     def signed(self, payload, *signers: Actor) -> Transaction:
-        body = encode_request(self.genesis.chain_id, self.time_s, "south", [each.key for each in signers], payload)
+        self._nonce += 1
+        keys = [each.key for each in signers]
+        body = encode_request(self.genesis.chain_id, self._nonce.to_bytes(16), self.time_s, "south", keys, payload)
         return decode_transaction(encode_envelope(body, [sign_body(body, each.seed) for each in signers]))
 
     def opening(self, *signers: Actor, reason: str = "OVRER", patient: bytes = b"") -> Transaction:

@@ -1,15 +1,20 @@
 """What happens to a hospital's machine, and what its operator then does by docs/operating/repair.md."""
 
+from caretrace.protocol.emergency import OUTAGE_SINCE
 from caretrace.protocol.members import ReplaceKeys, Upgrade
 from caretrace.protocol.versions import NEWEST
 from node.hospital.ehr.fhir.workers import CHECK_S
 from node.hospital.member.workers import Worker
+from node.ledger.contracts.entries import load_validators
 from node.ledger.contracts.protocol import version_in_force
+from node.runtime.readiness import STALLED_S_MAX
 from tests.simulation.years.stories.ehr import NUMBER_SYSTEMS
-from tests.simulation.years.stories.model import Person
+from tests.simulation.years.stories.laws import Answer
+from tests.simulation.years.stories.model import Asker, Person
 from tests.simulation.years.stories.patient_events import name_options, named_file
 from tests.simulation.years.stories.scene import RARE_MOMENT, Scene, event
-from tests.simulation.years.stories.ways_out import file_at
+from tests.simulation.years.stories.ways_out import file_at, read_in_emergency
+from tests.support.chain import NAMES
 
 DAMAGED_FILES = ("vault/store/store.db", "vault/store/store.db", "datakeys/caretrace.keys", "tombstones.db")
 BLOCK_BYTES = 64
@@ -47,6 +52,49 @@ async def outage(s: Scene) -> None:
     await _ask_while_broken(s)
     s.town.sites[s.at].start()
     await s.town.network.settle()
+
+
+@event(when=lambda s: s.may_fail and s.at != "east" and _has_four_validators_of_version_9(s), alive=True)
+async def lose_quorum(s: Scene) -> None:
+    """Only east and {s.at} run while {s.person} is in the emergency ward"""
+    town = s.town
+    s.person.is_in_emergency = True
+    s.person.asked_by.add(Asker.RESCUER)
+    usual = await _ask_in_emergency(s)
+    if s.maybe("the first emergency is over"):
+        await s.let_hours_pass(5)
+        s.person.is_in_emergency = True
+        s.concerned = s.world.people
+    down = [site for site in town.network.sites if site not in (town.sites["east"], town.sites[s.at])]
+    for site in down:
+        await site.stop()
+    # Simulated links do not report their silence, so the outage begins when the first try has waited in vain.
+    await _ask_in_emergency(s)
+    await town.let_pass(minutes=0, working_s=STALLED_S_MAX)
+    answer = await _ask_in_emergency(s)
+    due = {each.marker for each in usual.served if s.world.fact_with(each.marker).hospital == s.at and each.is_current}
+    lacking = due - {each.marker for each in answer.served}
+    s.judge.require(not lacking, 6, answer.way, f"without a quorum, an emergency does not get {sorted(lacking)}")
+    if s.maybe(f"{s.at} restarts before the others return"):
+        await town.sites[s.at].restart()
+    for site in down:
+        site.start()
+    await town.network.settle()
+    logs = [town.sites[each].node.hospital.outage_log for each in ("east", s.at)]
+    await town.network.until("the outage is reported", lambda: not any(each.owed for each in logs))
+
+
+def _has_four_validators_of_version_9(s: Scene) -> bool:
+    validators = load_validators(s.town.network.state)
+    return version_in_force(s.town.network.state) >= OUTAGE_SINCE and validators.names == {*NAMES}
+
+
+async def _ask_in_emergency(s: Scene) -> Answer:
+    await s.town.let_pass(minutes=1, working_s=1)
+    answer = Answer("an emergency", Asker.RESCUER, s.person)
+    await read_in_emergency(s.town, s.world, answer)
+    s.judge.check(answer)
+    return answer
 
 
 @event(when=lambda s: version_in_force(s.town.network.state) < NEWEST, weight=2)

@@ -101,6 +101,14 @@ def test_one_everyday_story_keeps_the_laws_and_each_has_something_to_decide() ->
 
 
 @pytest.mark.slow
+def test_an_emergency_without_a_quorum_keeps_the_laws() -> None:
+    report = short_story("get_key keep_private lose_quorum")
+
+    assert (len(report.steps), report.refusals, report.breaches) == (3, {}, {}), str(report)
+    assert report.served["an emergency"]
+
+
+@pytest.mark.slow
 def test_a_stay_follows_its_plan_a_protection_and_the_weeks() -> None:
     events = (
         "admit:south",
