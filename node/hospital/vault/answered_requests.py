@@ -6,7 +6,7 @@
 import msgspec
 
 from node.hospital.vault.data_keys import DataKeyStore
-from node.hospital.vault.table_rules import Drop, Keep, Key
+from node.hospital.vault.table_rules import Drop, Erase, ForgottenPatient, Key
 from node.hospital.vault.tables import Table
 
 KEPT_MS = 86_400_000
@@ -20,14 +20,23 @@ class AnsweredRequest(msgspec.Struct, frozen=True):
     response: bytes = b""
 
 
-_ANSWERED = Table(
+def _erase_responses(patient: ForgottenPatient) -> None:
+    """Any response may name the patient, so all go. Their rows stay, so that no repeat has a second effect."""
+    rows = _ANSWERED.open(patient.data_keys)
+    with rows.transaction():
+        for name, row in [*rows.items()]:
+            if row.response:
+                rows.put(name, AnsweredRequest(row.time_ms))
+
+
+_ANSWERED: Table[bytes, AnsweredRequest] = Table(
     "answered",
     Key[bytes]("digest of a caller and an `Idempotency-Key`"),
     AnsweredRequest,
     content="the response to a changing request, which only its caller's key decrypts",
-    on_damage="fail",
+    on_damage="rebuild",
     at_merger=Drop("callers repeat a request at the node that got it"),
-    at_forget=Keep("the node cannot read it, and removes it after a day"),
+    at_forget=Erase(_erase_responses),
     after_restore="backup",
 )
 
@@ -39,13 +48,13 @@ class AnsweredRequestStore:
         self._rows = _ANSWERED.open(data_keys)
 
     def begin(self, name: bytes, now_ms: int, has_room: bool) -> AnsweredRequest | None:
-        """Return a request's row. If it has none and ``has_room``, store one, and remove some old ones."""
+        """Return a request's row. If it has none and ``has_room``, store one, and remove some old or damaged ones."""
         rows = self._rows
         if (earlier := rows.get(name)) or not has_room:
             return earlier
         with rows.transaction():
             for other in rows.rows.sweep_names(_SWEPT_ROWS)[0]:
-                if (row := rows.get(other)) and row.time_ms < now_ms - KEPT_MS:
+                if (row := rows.get(other)) is None or row.time_ms < now_ms - KEPT_MS:
                     rows.remove(other)
             rows.put(name, AnsweredRequest(now_ms))
         return None

@@ -310,8 +310,8 @@ async def test_forgetting_empties_the_tables_that_say_so_and_leaves_her_name_in_
     await town.north.patient_erasure.forget("names", PIA.key, [MRN])
 
     after = town.rows(town.north)
-    # The gaps of discarded messages go only if the patient has no chart.
-    assert after.keys() ^ tables_with("at_forget", Keep) == {"messages not stored for "}
+    # The gaps of discarded messages go only if the patient has no chart. Answered requests lose their responses.
+    assert after.keys() ^ tables_with("at_forget", Keep) == {"answered", "messages not stored for "}
     assert [name for name in after if before[name].keys() - after[name].keys()] == []
     for trait in (PERSON.family, PERSON.birth_date, PERSON.national_id, "Klee"):
         assert trait in str(before)
