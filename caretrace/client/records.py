@@ -3,6 +3,7 @@
 import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from secrets import token_urlsafe
 from typing import IO, TypeVar
 from urllib.parse import quote
 
@@ -13,6 +14,7 @@ from caretrace.client.provisions import parse_category, parse_sensitivity
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
 from caretrace.keys.file_names import UNNAMED, FileName
+from caretrace.operations.operation import IDEMPOTENCY_HEADER
 from caretrace.operations.record import FILE_RECORDS, WITHDRAW_RECORD, RecordWithdrawal
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RecordAmended, RecordRegistered
@@ -34,6 +36,8 @@ def upload_record_content(
     headers = {"Content-Type": media_type} if media_type else {}
     if name:
         headers["Content-Disposition"] = f"attachment; filename*=UTF-8''{quote(name)}"
+    if not query.get("once"):  # With it, the node knows a repeat by its content.
+        headers[IDEMPOTENCY_HEADER] = token_urlsafe(16)
     return session.node.upload(FILE_RECORDS.path(), file, size_bytes, FiledRecord, headers, **query)
 
 

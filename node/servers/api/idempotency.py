@@ -6,7 +6,7 @@ A row is stored before the route runs, and gets the response before that is sent
 |---|---|
 | is missing | runs. If it is refused without an effect, the row is removed again |
 | has a response | gets that, if it is the same request |
-| has none, because the node stopped or failed in between | is refused: it may have had its effect |
+| has none: the node stopped in between, or forgot a patient since | is refused: it may have had its effect |
 
 Responses name patients. So each is encrypted with a digest of its key, which only the caller has: no operator, backup
 or journal can read it. This runs inside the access control, which authorises and logs each repeat again.
@@ -52,7 +52,9 @@ REPEATABLE = frozenset(
         *("POST /fhir/AuditEvent/_search", "POST /v1/officer/breach"),
         # A transaction counts once by its id, and the others set a state.
         *("POST /v1/transactions", "POST /v1/sponsor", "POST /v1/ledger/prune", "POST /v1/counter/tasks"),
-        "POST /v1/officer/tables",
+        *("POST /v1/officer/tables", "POST /v1/patient-numbers", "POST /v1/patient-numbers/check"),
+        # The access log knows an event that it has already.
+        *("POST /v1/audit/events", "POST /v1/audit/messages", "POST /v1/audit/lines"),
         *("POST /received", "POST /emergencies", "POST /enrolment", "POST /gateway-report"),
     }
 )

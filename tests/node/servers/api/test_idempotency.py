@@ -3,7 +3,9 @@
 import re
 from collections import Counter
 from contextlib import asynccontextmanager
+from io import BytesIO
 from itertools import count
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import httpx
@@ -12,11 +14,15 @@ import trio
 from starlette.requests import Request
 from starlette.responses import JSONResponse
 
+from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json, NodeClient
+from caretrace.client.records import upload_record_content
 from caretrace.keys.did import encode_did
+from caretrace.protocol.ids import IdKind
 from node.hospital.vault.answered_requests import KEPT_MS, AnsweredRequestStore
 from node.hospital.vault.errors import VaultFullError
 from node.hospital.vault.tables import DECLARED
+from node.ledger.contracts.entries import PEOPLE, RECORDS
 from node.servers.api import idempotency
 from node.servers.api.app import create_app, declared_routes
 from node.servers.api.authentication import OperatorAuthenticator
@@ -110,6 +116,59 @@ async def test_every_changing_route_has_one_effect_if_its_first_response_is_lost
     assert node.effects == {route.name: 1 for route in changing}
     assert {f"POST {GIVE}", "POST /v1/counter/implants", "POST /v1/officer/review"} < node.effects.keys()
     assert {route.name for route in ROUTES} > REPEATABLE
+
+
+async def test_a_file_is_one_record_if_the_response_to_its_upload_is_lost(north, chain, tmp_path):
+    chain.register(PIA)
+    about = {"patient": encode_did(PIA.key), "category": "laboratory", "wait": 30}
+
+    async with losing_each_first_response(create_app(services_of(north, chain)), tmp_path) as client:
+        session = SimpleNamespace(node=client)
+        made = await trio.to_thread.run_sync(upload_record_content, session, BytesIO(b"Potassium 5.1"), about)
+
+    newest = PEOPLE.get(chain.kept.state, PIA.key).newest_record
+    assert (IdKind.RECORD.parse(made.record), RECORDS.get(chain.kept.state, newest).previous) == (newest, None)
+
+
+async def test_who_loses_a_response_and_then_the_node_is_told_to_check_the_result(tmp_path):
+    async def stop_after_the_request(listener):
+        async with listener, await listener.accept() as connection:
+            await listener.aclose()
+            await connection.receive_some()
+
+    listening = trio.socket.socket(trio.socket.AF_UNIX)
+    await listening.bind(str(tmp_path / "n"))
+    listening.listen()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(stop_after_the_request, trio.SocketListener(listening))
+        with pytest.raises(CareTraceError) as lost:
+            await trio.to_thread.run_sync(NodeClient("north", tmp_path / "n", PATIENCE_S).post, GIVE, {}, Json)
+
+    assert (lost.value.code, "may have carried out" in lost.value.message) == ("node.not_reachable", True)
+
+
+def test_transactions_reads_and_feeds_of_events_wait_for_no_row():
+    paths = ("transactions", "sponsor", "accesses", "consents/check", "audit/lines", "audit/events", "patient-numbers")
+    by_name = {route.name: route for route in ROUTES}
+
+    assert [path for path in paths if needs_row(by_name[f"POST /v1/{path}"])] == []
+
+
+async def test_after_a_patient_is_forgotten_a_repeat_gets_no_response_and_has_no_effect(node, north, chain):
+    chain.register(PIA)
+    assert await node.give() == 1
+
+    await north.patient_erasure.forget("names", PIA.key, [])
+
+    assert (await node.give(), node.effects.total()) == ("idempotency.unsure", 1)
+    assert [row.response for row in node.rows.values()] == [b""]
+
+
+async def test_a_damaged_row_is_removed_and_leaves_other_requests_protected(node):
+    node.rows.rows.put(b"a name", b"no row")
+
+    assert [await node.give(), await node.give()] == [1, 1]
+    assert node.rows.rows.get(b"a name") is None
 
 
 async def test_a_repeat_gets_the_first_response_after_a_restart_and_the_store_cannot_read_it(node):
