@@ -19,6 +19,7 @@ Example: a physician posts a draft that lets her read laboratory results for tre
 ``capabilities`` declares the search parameters. ``node.servers.api.fhir`` serves the signed consents.
 """
 
+from hashlib import blake2b
 from html import escape
 from pathlib import Path
 from secrets import token_hex
@@ -30,6 +31,7 @@ import trio
 from starlette.responses import Response
 
 from caretrace.keys.did import parse_did
+from caretrace.operations.operation import IDEMPOTENCY_HEADER
 from caretrace.protocol.consent import ALWAYS, Grant
 from node.formats.fhir.consent import ParsedConsent, add_required_consent_elements, parse_fhir_consent
 from node.formats.fhir.elements import FhirError, LedgerNameMapper
@@ -72,9 +74,11 @@ create index if not exists drafts_of_patient on drafts (patient, made_s);
 """
 
 
-def _new_draft_id() -> str:
-    """Return a new, unique id for a draft."""
-    return f"{DRAFT_PREFIX}{token_hex(12)}"
+def _draft_id(request: FhirRequest) -> str:
+    """Return a new id, or the earlier one if a caller repeats a request with its ``Idempotency-Key``."""
+    key = request.headers.get(IDEMPOTENCY_HEADER.lower()) or token_hex(12)
+    sent = msgspec.msgpack.encode([request.caller.client, request.caller.subject, key, request.body])
+    return f"{DRAFT_PREFIX}{blake2b(sent, digest_size=12).hexdigest()}"
 
 
 class TooManyDraftsError(Exception):
@@ -102,10 +106,10 @@ class ConsentDraftStore:
                 raise TooManyDraftsError
 
     def add(self, patient: str, draft: Resource, now_s: int) -> None:
-        """Store a draft under its id."""
+        """Store a draft under its id, unless that is taken."""
         with self._lock, self._database as database:
             row = (draft["id"], patient, now_s, msgspec.json.encode(draft).decode())
-            database.execute("insert into drafts values (?, ?, ?, ?)", row)
+            database.execute("insert or ignore into drafts values (?, ?, ?, ?)", row)
 
     def get(self, name: str, now_s: int) -> Resource | None:
         """Return a draft by its id."""
@@ -163,7 +167,7 @@ class ConsentHandlers:
         )
         person = build_patient_reference(patient.patient)
         draft = {name: value for name, value in resource.items() if name not in ("id", "meta")}
-        draft |= {"id": _new_draft_id(), "patient": person, "performer": [person]}
+        draft |= {"id": _draft_id(request), "patient": person, "performer": [person]}
         names = LedgerNameMapper(f"urn:caretrace:{request.configuration.chain_id}", tag_of=lambda _: _ANY_TAG)
         draft = add_required_consent_elements(
             await _with_caller(request, draft), names, draft["id"], format_time_ms(request.now_ms)[:10]
@@ -172,14 +176,16 @@ class ConsentHandlers:
             stated = parse_fhir_consent(draft, names)
         except FhirError as error:
             raise ProblemError(422, error.code, str(error), field=error.field) from None
+        earlier = await trio.to_thread.run_sync(self._drafts.get, draft["id"], request.now_ms // 1000)
         try:
-            await trio.to_thread.run_sync(self._drafts.check_quota, patient.patient, request.now_ms // 1000)
-            draft["meta"] = {"tag": [await _ask_patient(request, patient, stated)]}
-            await trio.to_thread.run_sync(self._drafts.add, patient.patient, draft, request.now_ms // 1000)
+            if earlier is None:
+                await trio.to_thread.run_sync(self._drafts.check_quota, patient.patient, request.now_ms // 1000)
+                draft["meta"] = {"tag": [await _ask_patient(request, patient, stated)]}
+                await trio.to_thread.run_sync(self._drafts.add, patient.patient, draft, request.now_ms // 1000)
         except TooManyDraftsError:
             detail = "the patient has too many unsigned drafts"
             raise ProblemError(409, "consent.too_many_drafts", detail) from None
-        shown, headers = await _shown(request, draft)
+        shown, headers = await _shown(request, earlier or draft)
         return stored_resource_response(request, shown | {"patient": patient.reference}, 201, headers)
 
     async def read(self, request: FhirRequest) -> Response:

@@ -59,6 +59,23 @@ async def test_the_patient_is_asked_once_and_the_clinician_sees_the_answer(south
     assert state_of(await south.send("ana", "GET", f"/Consent/{made.json()['id']}")) == "sent"
 
 
+async def test_a_repeat_with_its_key_adds_no_draft_and_does_not_ask_a_patient_who_has_declined(
+    south: Hospital, chain: LiveChain
+) -> None:
+    async def propose(who: str, key: str, **rules: Any) -> httpx.Response:
+        return await south.send(who, "POST", "/Consent", json=draft(**rules), headers={"Idempotency-Key": key})
+
+    made = await propose("ito", "first")
+    (request,) = on_the_page(chain)
+    chain.do("consent.answer", AnswerRequest(parse_typed_id("w", request["request"]), None), [PIA])
+    repeated = await propose("ito", "first")
+
+    assert (repeated.json()["id"], state_of(repeated), on_the_page(chain)) == (made.json()["id"], "declined", [])
+    actor = {"role": RECIPIENT, "reference": {"identifier": {"system": DID["system"], "value": encode_did(bytes(32))}}}
+    others = [await propose(who, "first", actor=[actor]) for who in ("ito", LABORATORY)]
+    assert len({each.json()["id"] for each in (made, await propose("ito", "second"), *others)}) == 4
+
+
 @pytest.mark.parametrize("rules", [{"dataPeriod": {"start": "2020-01-01"}}, {"period": {"start": "2099-01-01"}}])
 async def test_the_patient_is_never_asked_for_more_than_the_draft_says(
     south: Hospital, chain: LiveChain, rules: dict[str, Any]
