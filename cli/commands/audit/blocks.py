@@ -1,17 +1,16 @@
 """``caretrace audit blocks``: the options of the command that lists an exported ledger. ``export_listing`` does it."""
 
-import os
+from functools import partial
 from pathlib import Path
 
 import click
 
-from caretrace.client.errors import UsageError, usage_error
-from caretrace.client.session import Session
+from caretrace.client.errors import usage_error
 from caretrace.client.trail import period_query
 from caretrace.client.wallet import Wallet
 from cli.command import CliCommand, CommandResult, wants_json
 from cli.commands.audit.export_listing import Selection, list_export
-from cli.options import FILE, INPUT, INPUT_FOLDER, with_read_only_session
+from cli.options import FILE, INPUT, INPUT_FOLDER, with_offline_wallet
 from cli.times import TimeParam
 
 
@@ -39,9 +38,9 @@ from cli.times import TimeParam
     "--format", "form", type=click.Choice(["table", "csv"]), default="table", show_default=True, help="Output."
 )
 @click.option("--out", metavar="FILE", type=FILE, help="Write the list to this file.  [standard output]")
-@with_read_only_session
+@partial(with_offline_wallet, is_needed=False)  # It only gives names to DIDs.
 def audit_exported_blocks(
-    session: Session,
+    wallet: Wallet,
     export: Path,
     genesis: Path,
     kinds: tuple[str, ...],
@@ -67,10 +66,6 @@ def audit_exported_blocks(
         raise usage_error("--json prints only a summary, so the list needs a file", "add --format csv --out FILE")
     if patient is not None and "membership" in kinds:
         raise usage_error("a patient's trail has no changes of membership", "leave out --patient or --only membership")
-    try:
-        wallet = session.wallet
-    except UsageError:
-        wallet = Wallet(os.devnull)  # It only gives names to DIDs, so a test network that is gone does not matter.
     did = None if patient is None else wallet.did(patient)
     selection = Selection(frozenset(kinds), did, period_query(from_s, until_s))
     return list_export(export, genesis, selection, wallet, form, out)

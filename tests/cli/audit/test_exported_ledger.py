@@ -190,6 +190,21 @@ def test_a_changed_export_gives_no_list(network: Operated, tmp_path: Path, harm:
     assert not (tmp_path / "list.txt").exists()
 
 
+def test_an_export_is_listed_although_the_test_network_is_gone(network: Operated, tmp_path: Path) -> None:
+    gone = {"CARETRACE_TESTNET": str(tmp_path / "gone"), "CARETRACE_HOME": None, "CARETRACE_WALLET": None}
+    line = f"audit blocks {network.folder / 'blocks'} --genesis {network.genesis_file} --format csv"
+
+    listed = CliRunner(env=gone).invoke(caretrace, shlex.split(line), catch_exceptions=False)
+
+    assert rows_of(listed) == rows_of(offline(network, "--format csv")) != []
+
+
+def test_listing_an_export_sends_nothing_that_waits_in_the_outbox(network: Operated, monkeypatch: Any) -> None:
+    monkeypatch.setattr("cli.options._flush_outbox", lambda _: pytest.fail("it contacts a node"))
+
+    assert rows_of(offline(network, "--format csv"))
+
+
 @pytest.mark.parametrize("form", ["csv", "table"])
 def test_memory_does_not_grow_with_the_list(
     network: Operated, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, form: str
