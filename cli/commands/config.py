@@ -22,7 +22,7 @@ from node.settings.variables import list_settings
 _HIDDEN = "(hidden)"
 # Secrets belong into files of their own. But an operator can type one into a login's parameters, or into a URL.
 _FREE_TEXT = "gateway.parameters"
-_LOGIN_IN_URL = re.compile(r"(?<=://)[^/\s]*(?=@)")
+_LOGIN_IN_URL = re.compile(r'(?<=://)(?:[^/\s"\\]|\\.)*(?=@)')  # In JSON, and within one text.
 
 
 @click.group(cls=CommandGroup)

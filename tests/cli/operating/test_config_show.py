@@ -2,6 +2,7 @@
 
 import pytest
 
+from cli.commands.config import _without_secrets
 from tests.support.program import answer_of, caretrace
 from tests.support.running_network import running_network
 
@@ -38,6 +39,12 @@ def test_a_stopped_nodes_settings_come_from_its_file_the_environment_or_the_defa
         "source.treatment_days": (3, "CARETRACE_SOURCE_TREATMENT_DAYS"),
     }
     assert "opensesame" not in caretrace(*show, folder=tmp_path).stdout
+
+
+def test_a_login_is_hidden_only_within_its_own_address():
+    shown = _without_secrets("a list", ["https://a.example", "it@a.example", 'https://ann:"@a.example'])
+
+    assert shown == ["https://a.example", "it@a.example", "https://(hidden)@a.example"]
 
 
 @pytest.mark.cluster
