@@ -97,7 +97,7 @@ def _admit(cluster: Cluster, name: str) -> None:
 def _next_ports(cluster: Cluster) -> list[int]:
     """Return the first two free ports above those that the network uses."""
     addresses = (text for node in (*cluster.places, *cluster.added) for text in (node.http, node.gateway, node.mllp))
-    last = max(int(text.rpartition(":")[2]) for text in addresses if text)
+    last = max(int(text.rpartition(":")[2]) for text in (*addresses, cluster.provider, cluster.ehr) if text)
     free = (port for port in range(last + 1, 1 << 16) if is_port_free(port))
     return list(islice(free, 2))
 

@@ -23,7 +23,8 @@ def validators(network, node):
 
 
 def test_hospitals_with_own_names_stop_join_and_leave_after_an_interrupted_start(network):
-    up = ("testnet", "up", "--names", "Mercy, St. Jude,city,county", "--base-port", str(base_port()))
+    base = base_port()
+    up = ("testnet", "up", "--names", "Mercy, St. Jude,city,county", "--base-port", str(base))
     interrupted = network.begin(*up)
     until((network.folder / "mercy").exists)
     interrupted.send_signal(signal.SIGINT)
@@ -35,6 +36,8 @@ def test_hospitals_with_own_names_stop_join_and_leave_after_an_interrupted_start
 
     network.ask("testnet", "add", "harbour")
     assert validators(network, "harbour") == ["city", "county", "harbour", "mercy", "st-jude"]
+    (harbour,) = load_cluster(network.folder).added
+    assert (harbour.p2p, harbour.http) == (f"/ip4/127.0.0.1/tcp/{base + 8}", f"127.0.0.1:{base + 9}")
 
     assert network.ask("testnet", "stop", "harbour")["running"] == 4
     assert "4 nodes are needed to agree" in network.run("testnet", "stop", "city").stderr
