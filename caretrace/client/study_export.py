@@ -72,9 +72,9 @@ M = TypeVar("M", ExportAuditProgress, ParticipantRoster, LeaverList, ExportChunk
 
 RESUME_MS = 11 * 3600 * 1000
 """An older export begins again, because its records are out of date."""
-# The name by which a request asks for each kind of message.
 _ASKS_MAX = 100
 """A custodian holds each request for 20 s while it builds a chunk."""
+# The name by which a request asks for each kind of message.
 _STEPS = {ExportAuditProgress: "lines", ParticipantRoster: "roll", LeaverList: "left", ExportChunk: "part"}
 # Why a hospital's withdrawals may be missing. The keys are causes in the manifest's ``withdrawals_incomplete``.
 _WHY_UNLISTED = {

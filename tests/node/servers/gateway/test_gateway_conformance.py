@@ -171,6 +171,14 @@ async def test_refusals_before_a_request_is_read_are_operation_outcomes_too(sout
     assert [faults(answer.json()) for answer in answers] == [[], []]
 
 
+async def test_the_text_of_a_refusal_is_a_sentence_and_never_its_code(south: Hospital) -> None:
+    refused = (await south.send("ito", "GET", "/Patient?family=Lindqvist")).json()
+
+    (issue,) = refused["issue"]
+    assert code_of(refused) == "fhir.not_enforced"
+    assert " " in issue["details"]["text"]
+
+
 async def test_an_audit_program_can_tell_that_it_gets_only_what_concerns_its_hospital(
     north: Hospital, south: Hospital
 ) -> None:
