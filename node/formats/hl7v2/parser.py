@@ -90,15 +90,14 @@ def parse_messages(content: bytes) -> Iterator["Hl7Message"]:
         ValueError: it is damaged, or too large.
     """
     file = Hl7File.of(content)
-    text = file.text
-    if sum(map(text.count, "\r\n|")) > ELEMENTS_MAX:
+    if sum(map(file.count, b"\r\n|")) > ELEMENTS_MAX:  # Decoding needs several times its size.
         raise ValueError(f"HL7 version 2 with more than {ELEMENTS_MAX} fields")
     if not file.messages:
         raise ValueError("HL7 version 2 without a message")
     if any(len(segments) == 1 for segments, _ in file.messages):
         raise ValueError("HL7 version 2 with only a header, or without line ends")
     separators = {"\r", "\n", *(each for segments, _ in file.messages for each in segments[0][3:8])}
-    if sum(map(text.count, separators)) > ELEMENTS_MAX:
+    if sum(map(file.text.count, separators)) > ELEMENTS_MAX:
         raise ValueError(f"HL7 version 2 with more than {ELEMENTS_MAX} fields")
     return (Hl7Message("\r".join(segments), encoding) for segments, encoding in file.messages)
 

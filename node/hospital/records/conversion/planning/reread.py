@@ -29,10 +29,12 @@ def keep_restricted_names(
     workspace: PlanningWorkspace, named: list[tuple[Conversion, dict[ClinicalFact, str]]], content: bytes, scope: str
 ) -> None:
     """Change the names and the facts of a file's messages, so that their text opens nothing."""
+    stated = _stated_before(workspace)
+    if not (stated or any(each.facts for each, _ in named)):
+        return  # Such as a file beyond the limits, which need not be decoded.
     if not (starts_like_hl7v2(content) and (earlier := as_read_before(Hl7File.of(content)))):
         return
     before = _names_by_type(earlier, workspace, scope)
-    stated = _stated_before(workspace)
     gone = stated.union(*before.values()).difference(*(names.values() for _, names in named))
     if not (restricted := {each for each in gone if _is_restricted(workspace, workspace.chart.named(each))}):
         return
