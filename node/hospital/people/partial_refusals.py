@@ -20,7 +20,7 @@ UNCLEAR_ORDER = "unclear order"
 """The terms of a task about a general refusal that a permission may have followed."""
 
 
-class PartialRefusal(msgspec.Struct, frozen=True):
+class PartialRefusal(msgspec.Struct, frozen=True, kw_only=True):
     """Where the desk finds a refusal, and a digest of its terms. It stays when it ``is_done``, because of resends.
 
     With its ``original``, naming the form can decide it. It is undecided, unless it ``is_refusal``.
@@ -44,7 +44,14 @@ def _task_for(mrn: str, choice: PrivacyChoice) -> PartialRefusal:
     # What the desk has decided about one signature does not hold for the next.
     is_refusal = choice.reading == "task"
     digest = _digest(choice.terms if is_refusal else f"{choice.terms} {choice.value} {choice.signature}")
-    return PartialRefusal(mrn, choice.source, digest, False, choice.original, choice.holds_matches, is_refusal)
+    return PartialRefusal(
+        mrn=mrn,
+        source=choice.source,
+        digest=digest,
+        original=choice.original,
+        holds_matches=choice.holds_matches,
+        is_refusal=is_refusal,
+    )
 
 
 def _digest(terms: str) -> str:

@@ -264,3 +264,35 @@ def name_a_new_key(his: Browser, patient: str, new_key: str) -> None:
     his.press("#confirm-key")
     his.see("#said", "noch eine Person")
     check(his, NOT_CLOSE)
+
+
+@pytest.mark.long
+def test_a_hidden_topic_is_hidden_from_earlier_and_later_helpers_until_she_unhides_it(network: RunningNetwork) -> None:
+    pages = {node["name"]: node["pages"] for node in network.ask("testnet", "status")["nodes"]}
+    _, son, niece = (register(network, name, "north") for name in ("vreni", "jon", "lea"))
+    appoint = ("patient", "delegate", "--to", "jon", "--scope", "read", "--until", "9d", "--as", "vreni")
+    network.ask(*appoint, "--node", "north")
+
+    def excluded() -> list[list[str]]:
+        rules = network.ask("consent", "list", "--patient", "vreni", "--node", "north")["consents"]
+        return [each["provision"]["practitioners"] for each in rules if each["status"] == "active"]
+
+    with browsing() as hers:
+        sign_in(hers, pages["north"], network, "vreni")
+        hers.run("location.hash = 'private'")
+        hers.press("#topic-hiv")
+        hers.see("#said", "This topic is hidden now")
+        hers.run("location.hash = 'helpers'")
+        hers.press("summary", "Let somebody act for me")
+        hers.write("#delegate [name=code]", niece)
+        hers.write("#delegate [name=called]", "Lea")
+        hers.press("#delegate .main")
+        hers.see("#said", "Done")
+        assert excluded() == [[niece], [son], []]
+
+        hers.run("location.hash = 'private'")
+        hers.press("#topic-hiv")
+        hers.press("#topic-hiv-sure")
+        hers.see("#said", "no longer hidden")
+
+    assert excluded() == []
