@@ -54,8 +54,9 @@ export async function excludeWithDelegates(here, provision, emergency) {
  * @param {Uint8Array} delegate
  */
 export async function excludeNewDelegate(here, delegate) {
-  for (const { provision } of await exclusionsOf(here.me, here.me.did)) {
-    if (isAgainstEverybody(provision)) await commitExclusion({ ...here, patient: here.me.did }, companion(toSign(provision), [delegate]), false);
+  const { me, network } = here;
+  for (const { provision } of await exclusionsOf(me, me.did)) {
+    if (isAgainstEverybody(provision)) await commitExclusion({ me, network, patient: me.did }, companion(toSign(provision), [delegate]), false);
   }
 }
 
