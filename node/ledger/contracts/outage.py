@@ -107,11 +107,7 @@ def report_read(context: ExecutionContext, state: StateReader) -> StateChanges:
     holders = [MEMBER_KEYS.get(state, key) for key in request.body.signers[1:]]
     if [each and (each.kind, each.member) for each in holders] != [("service", arguments.custodian)]:
         raise ContractError("access.not_custodian", "request")
-    patient = require_same_patient_and_custodian(arguments.records, state, context.height).patient
-    emergency_id = arguments.case or b""
-    case = CASES.get(state, emergency_id)
-    if case is None or (case.practitioner, case.patient) != (did, patient):
-        raise ContractError("case.not_found", "request")
+    emergency_id, case = require_cited_emergency(state, request, context.height)
     claimed_ms = request.body.not_after_s * 1000
     # The end of an emergency during the outage is no reason against an earlier read.
     still_open = StateOverlay(state)
@@ -119,7 +115,7 @@ def report_read(context: ExecutionContext, state: StateReader) -> StateChanges:
         still_open.apply(CASES.put(replace(case, until_ms=context.time_ms), emergency_id))
     _, would_refuse = _try_request(context, still_open, request)
     event = RecordsDisclosed(
-        patient=patient,
+        patient=case.patient,
         requester=did,
         member=person.member,
         custodian=arguments.custodian,
@@ -129,6 +125,22 @@ def report_read(context: ExecutionContext, state: StateReader) -> StateChanges:
         grounds=(DisclosureGround(None, min(claimed_ms, context.time_ms - 1), tuple(range(len(arguments.records)))),),
     )
     return _with_note(StateChanges({}, (event,)), state, request, emergency_id, would_refuse)
+
+
+def require_cited_emergency(state: StateReader, request: Transaction, height: int) -> tuple[bytes, EmergencyEntry]:
+    """Return the emergency of a read's request. Holders check it too: without one, the read could never be reported.
+
+    Raises:
+        ContractError: the request cites none of its signer about the patient of its records.
+    """
+    arguments: DiscloseRecords = request.arguments
+    patient = require_same_patient_and_custodian(arguments.records, state, height).patient
+    did, _ = load_key_owner(state, request.body.signers[0]) or (b"", None)
+    emergency_id = arguments.case or b""
+    case = CASES.get(state, emergency_id)
+    if case is None or (case.practitioner, case.patient) != (did, patient):
+        raise ContractError("case.not_found", "request")
+    return emergency_id, case
 
 
 def _require_signed(context: ExecutionContext, state: StateReader) -> tuple[Transaction, bytes, Practitioner]:

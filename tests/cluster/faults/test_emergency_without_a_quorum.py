@@ -142,7 +142,7 @@ def what_is_closed_stays_closed(region: Region) -> None:
         (ben, region.large, {"case": of_ben}, "consent.denied"),
         (bob, region.allergies["north"], {"case": of_bob}, "consent.denied"),
         (bob, region.allergies["south"], {"case": of_bob}, "consent.denied"),
-        (bob, region.allergies["south"], {"case": of_ben}, "case.not_yours"),
+        (bob, region.allergies["south"], {"case": of_ben}, "case.not_found"),
         (ben, region.allergies["south"], {"purpose": "TREAT"}, "tx.not_committed"),
     ):
         with pytest.raises(CareTraceError) as refused:

@@ -46,7 +46,7 @@ from node.hospital.vault.table_rules import NO_NAMES, Key, Merge, prefer_own
 from node.hospital.vault.tables import Table
 from node.ledger.contracts.emergency import CASES
 from node.ledger.contracts.entries import MEMBER_NAMES
-from node.ledger.contracts.outage import REPORTED, execute_request
+from node.ledger.contracts.outage import REPORTED, execute_request, require_cited_emergency
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.rule import ContractError, ExecutionContext, StateChanges
 from node.ledger.contracts.signers import active_members_or_successors
@@ -140,6 +140,12 @@ class OutageLog(SingleJobWorker):
         request = self._verified(envelope)
         if request.body.not_after_s < self._context.now_s() - FRESH_S:
             raise _refusal("tx.expired")
+        # The ordinary rule ignores the emergency that a patient or a delegate cites.
+        if isinstance(request.arguments, DiscloseRecords):
+            try:
+                require_cited_emergency(self._context.state, request, self._context.ledger.head.height + 1)
+            except ContractError as error:
+                raise _refusal(error.code) from None
         return request
 
     def _verified(self, envelope: bytes) -> Transaction:

@@ -438,6 +438,23 @@ async def test_many_first_requests_at_once_enrol_a_person_once(hospital: Hospita
     assert hospital.chain.kept.head.header.height == height + 1
 
 
+@pytest.mark.parametrize(("is_in_outage", "blocks"), [(False, 1), (True, 0)])
+async def test_an_enrolment_that_ends_soon_is_renewed_unless_that_would_wait_for_a_quorum(
+    hospital: Hospital, monkeypatch: pytest.MonkeyPatch, is_in_outage: bool, blocks: int
+) -> None:
+    async with hospital.client() as client:
+        with monkeypatch.context() as short:
+            short.setattr(users, "ENROLLED_S", 3600)
+            short.setattr(users, "RENEWED_S", 0)
+            await client.post(ENROLMENT, headers=hospital.as_("ito"))
+        height = hospital.chain.kept.head.height
+        hospital.chain.is_in_outage = is_in_outage
+
+        assert (await client.post(ENROLMENT, headers=hospital.as_("ito"))).status_code == 200
+
+    assert hospital.chain.kept.head.height == height + blocks
+
+
 async def test_the_role_on_the_ledger_follows_the_provider(hospital: Hospital) -> None:
     async with hospital.client() as client:
         first = (await client.post(ENROLMENT, headers=hospital.as_("ito"))).json()

@@ -1,0 +1,151 @@
+"""Without a quorum, a holder releases a key only for a request that it has stored, and that the ledger will take."""
+
+import os
+
+import pytest
+import trio
+
+from caretrace.protocol.access import DiscloseRecords, RecordsDisclosed
+from caretrace.protocol.emergency import OpenEmergencyByLogin, SealedWords
+from caretrace.protocol.outage import encode_request
+from caretrace.protocol.transaction import encode_envelope, sign_body
+from node.hospital.member.custodian import ReleaseRefusedError
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.release import outage
+from node.hospital.records.release.fetcher import CustodianUnreachableError
+from node.hospital.records.release.outage import FRESH_S
+from node.hospital.records.release.read_messages import DisclosureRequest, RecordKeysRequest
+from node.hospital.vault.errors import VaultFullError
+from node.hospital.vault.tables import StoredTable
+from node.ledger.contracts.emergency import CASES
+from tests.support.hospitals import PIA, content_of
+from tests.support.live_node import LiveChain, MemberNode
+from tests.support.small_ledger import Actor, service
+
+BEN = Actor("ben")
+
+
+class Outage:
+    """North holds pia's allergy, and ben of south has opened an emergency."""
+
+    def __init__(self, folder, chain: LiveChain) -> None:
+        self.chain = chain
+        self.north, self.south = (MemberNode(name, folder / name, chain) for name in ("north", "south"))
+        self.north.peers.nodes = self.south.peers.nodes = {"north": self.north, "south": self.south}
+
+    async def begin(self) -> None:
+        self.chain.register(PIA)
+        self.chain.enrol(BEN)
+        about = RecordMetadata(patient=PIA.key, categories=("allergy",), days=(2026_11_03, 2026_11_03))
+        self.record = (await self.north.uploads.upload(content_of(b"penicillin"), about)).record
+        self.chain.is_in_outage = True
+        payload = OpenEmergencyByLogin(PIA.key, "OVRER", (), (SealedWords(bytes(32), bytes(560)),), None)
+        body = encode_request(self.chain.genesis.chain_id, bytes(16), self.chain.time_s, "south", [BEN.key], payload)
+        self.case = await self.south.outage_log.open_emergency(encode_envelope(body, [sign_body(body, BEN.seed)]))
+
+    def request(self, who: Actor = BEN, member: str = "south", *, age_s: int = 0, **other) -> DisclosureRequest:
+        payload = DiscloseRecords((self.record,), "north", **{"purpose": "ETREAT", "case": self.case} | other)
+        signing = (os.urandom(16), self.chain.time_s - age_s, member, [who.key, service("north").key])
+        body = encode_request(self.chain.genesis.chain_id, *signing, payload)
+        return DisclosureRequest(body, sign_body(body, who.seed), self.chain.kept.head.height)
+
+    async def read(self, request: DisclosureRequest, at: MemberNode | None = None) -> bytes:
+        """Return the access id."""
+        response, kept = await (at or self.south).record_fetcher.disclose_in_outage("north", request, [self.record])
+        if kept is None:
+            raise ReleaseRefusedError(response.withheld[0].code, "withheld")
+        return kept.accesses[0]
+
+    async def refusal(self, request: DisclosureRequest, at: MemberNode | None = None) -> str:
+        with pytest.raises((ReleaseRefusedError, CustodianUnreachableError)) as refused:
+            await self.read(request, at)
+        return refused.value.code
+
+    async def report(self, *nodes: MemberNode) -> int:
+        """Let the quorum return, and count the reads in pia's trail."""
+        self.chain.is_in_outage = False
+        for node in nodes * 3:
+            await node.outage_log.step()
+        ledger = self.chain.kept
+        return sum(isinstance(ledger.outcome(*place).events[0], RecordsDisclosed) for place in ledger.trail(PIA.key))
+
+
+@pytest.fixture
+async def world(tmp_path):
+    chain = LiveChain(tmp_path, version=9)
+    world = Outage(tmp_path, chain)
+    await world.begin()
+    yield world
+    chain.close()
+
+
+@pytest.mark.parametrize(
+    ("changes", "code"),
+    [
+        ({"purpose": "TREAT"}, "request.invalid"),
+        ({"case": None}, "request.invalid"),
+        ({"case": bytes(32)}, "case.not_found"),
+        # A disagreement of clocks says nothing about the reader's rights.
+        ({"age_s": FRESH_S + 1}, "custodian.unreachable"),
+        ({"age_s": -FRESH_S - 1}, "custodian.unreachable"),
+        ({"member": "east"}, "access.other_member"),
+    ],
+)
+async def test_only_a_fresh_request_in_an_emergency_is_served(world: Outage, changes: dict, code: str) -> None:
+    assert await world.refusal(world.request(**changes)) == code
+    assert await world.report(world.south, world.north) == 0
+
+
+async def test_a_patient_who_cites_an_emergency_gets_no_key_that_could_never_be_reported(world: Outage) -> None:
+    assert await world.refusal(world.request(PIA, "north"), world.north) == "case.not_found"
+
+
+async def test_a_request_releases_its_keys_once(world: Outage) -> None:
+    request = world.request()
+    await world.read(request)
+
+    assert await world.refusal(request) == "tx.replayed"
+    assert await world.report(world.south, world.north) == 1
+
+
+async def test_no_key_leaves_if_the_trace_cannot_be_stored(world: Outage, monkeypatch) -> None:
+    def put(*_):
+        raise VaultFullError("the vault is full")
+
+    monkeypatch.setattr(StoredTable, "put", put)
+
+    assert await world.refusal(world.request()) == "vault.unreachable"
+
+
+async def test_a_holder_that_has_restarted_still_serves_and_reports(world: Outage) -> None:
+    access = await world.read(world.request())
+    world.chain.kept.provisional = {}  # These nodes share one ledger.
+    north = world.north.restarted()
+    await north.outage_log.step()
+
+    again = await north.key_release.keys("south", RecordKeysRequest((access,), 0, with_contents=True))
+
+    assert [each.access for each in again.reads] == [access]
+    assert await world.report(world.south, north) == 1
+    assert not north.outage_log.owed
+    assert not await trio.to_thread.run_sync(lambda: [*outage.OWED_REQUESTS.open(north.data_keys).values()])
+
+
+async def test_the_readers_hospital_reports_a_read_that_its_holder_does_not(world: Outage, monkeypatch) -> None:
+    monkeypatch.setattr(outage, "COPY_WAIT_S", 0)
+    await world.read(world.request())
+
+    assert await world.report(world.south) == 1
+
+
+async def test_a_block_ends_what_the_outage_has_opened(world: Outage) -> None:
+    access = await world.read(world.request())
+    assert CASES.get(world.chain.kept.state, world.case) is None
+
+    await world.report(world.south, world.north)
+    again = await world.north.key_release.keys("south", RecordKeysRequest((access,), 0, with_contents=True))
+
+    assert [each.code for each in again.withheld] == ["access.not_found"]
+    assert await world.refusal(world.request()) == "outage.none"
+    world.chain.is_in_outage = True
+    assert await world.refusal(world.request()) == "case.over"
