@@ -390,7 +390,7 @@ def end_delegation(
         return ended  # A former delegate may no longer see the patient's consents.
     if session.waits:
         # Imported late: few commands need it.
-        from cli.commands.consent.delegated import end_consents_of_delegate
+        from cli.commands.patient.delegated import end_consents_of_delegate
 
         ended = end_consents_of_delegate(session, ended, key, delegate, keeps_older=keep_consents, yes=yes)
     return with_consents_left_by_delegate(session, ended, patient, delegate, f"--as {shlex.quote(key.name)}")

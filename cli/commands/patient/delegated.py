@@ -1,4 +1,4 @@
-"""The consents that a delegate has granted: ends them with the delegation, and lets the patient keep one."""
+"""Ends the consents that a delegate has granted, together with the delegation."""
 
 import shlex
 from dataclasses import replace
@@ -7,54 +7,24 @@ import click
 from msgspec import structs
 
 from caretrace.answers.consent import Consent
-from caretrace.client.consent_copies import provision_to_sign
-from caretrace.client.errors import usage_error
-from caretrace.client.lookup import call_operation, resolve_id_prefix
+from caretrace.client.lookup import call_operation
 from caretrace.client.restrictions import await_revocations
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.client.writing import sending_through_outbox
 from caretrace.keys.did import encode_did
-from caretrace.operations.consent import CONSENT, CONSENTS, OneConsent
+from caretrace.operations.consent import CONSENTS
 from caretrace.operations.operation import OfPatient
-from caretrace.protocol.consent import ConsentGranted, Grant, Revoke
+from caretrace.protocol.consent import Revoke
 from caretrace.protocol.ids import IdKind
-from cli.command import CliCommand, CommandResult
+from cli.command import CommandResult
 from cli.consent_text import format_consent_sentence
 from cli.layout import printable
 from cli.lookup import practitioners_in, wallet_with_display_names
-from cli.options import normalise_id_or_member_name, patient_signer_option, with_transaction_session
 from cli.prompts import confirm, should_confirm
-from cli.writing import submit_payload
 
-_IN_FORCE = ("active", "pending")
+IN_FORCE = ("active", "pending")
 _CLOCK_ERROR_S = 900
-
-
-@click.command("keep", cls=CliCommand, example="caretrace consent keep c-mfrgg --as pia --node north")
-@click.argument("consent_id", metavar="CONSENT", type=normalise_id_or_member_name)
-@patient_signer_option("The patient.  [the only key]")
-@with_transaction_session
-def keep_consent(session: Session, consent_id: str, who: str | None) -> CommandResult:
-    """Sign a delegate's or guardian's consent again as your own, until the end that they had chosen.
-
-    Yours replaces theirs, and no longer depends on the delegation. It also covers what you have hidden from them.
-    """
-    key = session.only_key(who)
-    old, _ = call_operation(session, CONSENT, OneConsent(resolve_id_prefix(session, IdKind.CONSENT, consent_id)))
-    if not old.delegate or old.patient != encode_did(key.did) or old.provision.studies:
-        raise usage_error("this is not a delegate's consent to your records, or it is for a study", "use consent grant")
-    grant = Grant(provision_to_sign(_as_signed(old).provision), old.uses, None, old.records_max)
-    kept = submit_payload(
-        session,
-        key,
-        "consent.grant",
-        grant,
-        lambda made: {"consent": IdKind.CONSENT.id(made.event(ConsentGranted).consent)},
-    )
-    if session.waits and old.status in _IN_FORCE:
-        _revoke(session, key, [old])
-    return kept
 
 
 def end_consents_of_delegate(
@@ -66,12 +36,12 @@ def end_consents_of_delegate(
     """
     rules = call_operation(session, CONSENTS, OfPatient(encode_did(key.did)))[0].consents
     theirs = [each for each in rules if each.kind == "consent" and each.delegate == delegate and not each.by_guardian]
-    older = [] if keeps_older else [each for each in theirs if each.status in _IN_FORCE and not each.signed_period]
+    older = [] if keeps_older else [each for each in theirs if each.status in IN_FORCE and not each.signed_period]
     if older and should_confirm(yes=yes):
         click.echo("The delegation has ended. These consents outlast it:", err=True)
         click.echo("\n".join(f"  {_describe(session, each)}" for each in older), err=True)
         older = older if confirm("End them too?") else []
-    _revoke(session, key, older)
+    revoke_each(session, key, older)
     gone = older + [each for each in theirs if _is_cut_short(each, session.started_s)]
     ended = replace(ended, fields=ended.fields | {"ended_consents": [each.id for each in gone]})
     if not gone:
@@ -82,7 +52,8 @@ def end_consents_of_delegate(
     return replace(ended, text="\n".join((f"{ended.text}\n", heading, *lines)))
 
 
-def _as_signed(consent: Consent) -> Consent:
+def as_signed(consent: Consent) -> Consent:
+    """Return a consent with the period that its delegate has signed."""
     period = consent.signed_period or consent.provision.period
     return structs.replace(consent, provision=structs.replace(consent.provision, period=period))
 
@@ -96,10 +67,11 @@ def _is_cut_short(consent: Consent, now_s: int) -> bool:
 
 def _describe(session: Session, consent: Consent) -> str:
     wallet = wallet_with_display_names(session, practitioners_in(consent.provision))
-    return printable(format_consent_sentence(wallet, _as_signed(consent)))
+    return printable(format_consent_sentence(wallet, as_signed(consent)))
 
 
-def _revoke(session: Session, key: Key, consents: list[Consent]) -> None:
+def revoke_each(session: Session, key: Key, consents: list[Consent]) -> None:
+    """Revoke consents, and wait for the commits."""
     if consents:
         with sending_through_outbox(session, key, [Revoke(IdKind.CONSENT.parse(each.id)) for each in consents]) as sent:
             await_revocations(session, sent)
