@@ -40,7 +40,7 @@ def end_consents_of_delegate(
     if older and should_confirm(yes=yes):
         click.echo("The delegation has ended. These consents outlast it:", err=True)
         click.echo("\n".join(f"  {_describe(session, each)}" for each in older), err=True)
-        older = older if confirm("End them too?") else []
+        older = [] if confirm("Leave them in force?") else older
     revoke_each(session, key, older)
     gone = older + [each for each in theirs if _is_cut_short(each, session.started_s)]
     ended = replace(ended, fields=ended.fields | {"ended_consents": [each.id for each in gone]})

@@ -6,7 +6,7 @@ import pytest
 
 from caretrace.client.outbox import Outbox
 from caretrace.protocol.transaction import decode_transaction
-from tests.support.terminal import on_screen
+from tests.support.terminal import as_if_in_a_terminal, on_screen
 
 pytestmark = pytest.mark.slow
 
@@ -85,6 +85,17 @@ def test_a_terminal_shows_what_has_ended_with_the_command_that_keeps_it(network)
     (command,) = [line for line in screen.splitlines() if line.startswith("  caretrace consent keep")]
     network.ask(*shlex.split(command)[1:])
     assert [each["delegate"] for each in in_force(network)] == [None]
+
+
+@pytest.mark.parametrize("protocol_version", [8])
+@pytest.mark.parametrize(("answer", "left"), [("", 0), ("y", 1)])
+def test_an_older_consent_outlasts_the_delegation_only_if_the_patient_says_so(network, answer, left):
+    with_dora(network)
+
+    with as_if_in_a_terminal("<stdin>", "<stdout>", "<stderr>"):
+        asked = network.run(*shlex.split(END), "--node", "north", input=f"{answer}\n")
+
+    assert (asked.exit_code, "Leave them in force?" in asked.output, len(in_force(network))) == (0, True, left)
 
 
 def test_keeping_a_consent_that_is_in_force_replaces_it(network):
