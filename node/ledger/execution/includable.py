@@ -36,7 +36,7 @@ from caretrace.merkle import list_tree
 from caretrace.protocol.access import RequestReads, ServeAccess
 from caretrace.protocol.block import Header
 from caretrace.protocol.codec import DecodeError
-from caretrace.protocol.consent import ChangeCareTeam, EndExclusion, Exclude
+from caretrace.protocol.consent import STOPS_SINCE, ChangeCareTeam, EndExclusion, Exclude
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.genesis import Genesis, Parameters
 from caretrace.protocol.refusals import REFUSALS
@@ -52,6 +52,7 @@ from caretrace.protocol.transaction import (
     decode_transaction,
     derived_id,
 )
+from caretrace.protocol.versions import FORM
 from node.ledger.contracts.consent import check_delegate_respects_exclusions, check_excludes_no_other_guardian
 from node.ledger.contracts.entries import ACCESSES, MEMBERS, MemberEntry, Patient, former_hospitals
 from node.ledger.contracts.protocol import header_stops_older_releases, header_version, version_at, version_in_force
@@ -152,6 +153,14 @@ def check_method_in_protocol_version(transaction: Transaction, state: StateReade
     since = transaction.method.since
     if since and since > version_in_force(state):
         raise AdmissionError("tx.method_unknown", "method", f"this method requires protocol version {since} or later")
+    # Patients need no transaction of these versions. Attack: a patient submits one while a node of 0.13.2 is the
+    # primary. That node drops it, so the others replace the primary.
+    if (
+        FORM < since < STOPS_SINCE
+        and (signer := load_key_owner(state, transaction.body.signers[0]))
+        and isinstance(signer[1], Patient)
+    ):
+        raise AdmissionError("tx.method_unknown", "method", "patients cannot submit this transaction")
 
 
 def check_payer(transaction: Transaction, state: StateReader) -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from caretrace.protocol.access import RequestAccess
+from caretrace.protocol.access import DiscloseRecords, RequestAccess
 from caretrace.protocol.consent import (
     AnswerRequest,
     AskForConsent,
@@ -24,6 +24,7 @@ from caretrace.protocol.transaction import derived_id
 from node.ledger.contracts.entries import CONSENTS
 from node.ledger.contracts.members import KEY_CHANGES_MAX
 from node.ledger.contracts.signers import ACTIVATION_END_S
+from node.ledger.execution.includable import AdmissionError, check_method_in_protocol_version
 from tests.support.break_glass_ledger import JUSTIFICATION, Glass
 from tests.support.fixtures import recovered_keys_fixtures as recovery
 from tests.support.fixtures.guardians_fixtures import DORA, appoint, end
@@ -158,6 +159,18 @@ def test_only_the_patient_or_her_delegate_stops_and_only_her_own_care_team():
     assert story.reads_after()
     story.act(StopSharing(team, None))
     assert not story.reads_after()
+
+
+def test_a_node_takes_a_patients_stop_but_no_transaction_that_an_older_primary_would_drop():
+    story = Nine()
+    call = DiscloseRecords((story.add_record("note"),), "north", "TREAT", None, None)
+
+    for accepted in (story.signed(STOP_BEN), story.sign("access.disclose", call, [story.ben, service("north")])):
+        check_method_in_protocol_version(accepted, story.ledger.state)
+    with pytest.raises(AdmissionError, match="patients cannot"):
+        check_method_in_protocol_version(
+            story.sign("access.disclose", call, [story.pia, service("north")]), story.ledger.state
+        )
 
 
 # --- A delegate's grants ----------------------------------------------------------------------------------------------
