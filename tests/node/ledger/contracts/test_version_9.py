@@ -124,6 +124,14 @@ def test_after_a_stop_a_grant_without_a_height_is_refused_and_so_is_an_older_ans
     assert story.reads_after()
 
 
+@pytest.mark.parametrize(("ahead", "code"), [(-1, "consent.stopped"), (0, "ok"), (1, "consent.stopped")])
+def test_a_grant_cannot_pass_a_stop_by_naming_a_block_that_does_not_exist_yet(ahead, code):
+    story = Nine()
+    story.act(STOP_BEN)
+
+    assert story.act(at_height(Grant(TO_BEN, None), story.ledger.head.height + ahead)).code == code
+
+
 def test_a_stop_ends_open_permits_and_never_an_exclusion():
     story = Nine()
     story.grant(TO_BEN)
