@@ -384,7 +384,7 @@ def may_act_for_patient(state: StateReader, patient: bytes, delegate: bytes, sco
 # A patient *activates* a chart that a hospital registered for them without a key. Their own DID, the *account*, then
 # becomes its guardian (``node.ledger.views.activations``). ``node/web/js/account.js`` has the same number.
 ACTIVATION_END_S = 7_258_162_861
-"""2200-01-01T12:21:01Z. A guardianship with this end stands for an activation by letter. No ledger rule uses this."""
+"""2200-01-01T12:21:01Z. A guardianship with this end stands for an activation by letter, also to ``grant_terms``."""
 
 
 def was_activated_by(state: StateReader, chart: bytes, account: bytes) -> bool:

@@ -11,6 +11,7 @@ from caretrace.protocol.consent import (
     Exclude,
     Grant,
     Period,
+    Revoke,
     SharingStopped,
     StopSharing,
     at_height,
@@ -201,6 +202,33 @@ def test_a_delegates_grant_ends_with_the_delegation_and_nothing_revives_it(versi
     story.delegate(30)
     story.dora_grants(NURSES)
     assert story.reads_after() == outlasts
+
+
+@pytest.mark.parametrize(("late_s", "is_kept"), [(0, True), (1, False)])
+def test_a_renewal_keeps_a_grant_only_up_to_the_delegations_last_second(late_s, is_kept):
+    story = Nine()
+    until_s = story.time_s + DAY_S
+    story.act(Delegate(DORA.key, ("consent",), until_s))
+    story.dora_grants()
+    story.time_ms = (until_s + late_s) * 1000 - 1000  # The next block is a second later.
+
+    story.delegate(30)
+
+    assert story.reads_after(1) == is_kept
+
+
+def test_all_grants_of_a_delegate_end_with_her_and_are_stored_as_she_has_signed_them():
+    story = Nine()
+    story.delegate(30)
+    revoked, _ = story.dora_grants(), story.dora_grants(SOUTH)
+    story.dora_grants()
+    story.act(Revoke(revoked))
+
+    story.act(EndDelegation(story.pia.key, DORA.key))
+
+    assert not story.reads_after()
+    assert CONSENTS.get_as_signed(story.ledger.state, revoked).provision == TO_BEN
+    assert story.act(STOP_BEN).events == (SharingStopped(story.pia.key, None),)
 
 
 def test_a_renewal_keeps_a_grant_until_the_end_that_was_signed():
