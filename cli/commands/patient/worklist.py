@@ -60,6 +60,10 @@ _QUESTIONS = {
     "separated": "Your desk has marked these as different people.",
     "closed_visit": "Clinicians cannot read for this patient's pre-admission, or for a stay without news.",
     "death": "A death was reported under this MRN. If that is wrong, end it, and have it corrected at its source.",
+    "died_elsewhere": "The hospital of a matched chart reports a death, so nobody can claim this chart. "
+    "Have it recorded in your EHR. --done notes it, and --end says that the patient is alive.",
+    "opted_out_elsewhere": "The patient has opted out at the hospital of a matched chart, so other hospitals' "
+    "treatments do not open this one. End that only if she agrees to sharing.",
     "merged_opt_out": "The opt-out under this merged MRN closes the chart. End it only if the merge is right.",
     "merged_protection": "The protection of this merged MRN closes the chart. Once the EHR has ended it for the "
     "current MRN, you can end it here, if the merge is right.",
