@@ -421,8 +421,8 @@ def _ask_about_encryption(setup: SetupWizard, address: str) -> Changes:
     place = address.removeprefix(OVER_TLS)
     wants_tls = place != address or setup.is_given("--mllp-clients")
     question = f"Certificate that encrypts the feed, as PEM or PFX (auto to make one, {NONE} for plain MLLP)"
-    usual = "" if setup.is_given("--mllp-plain") else certificate
-    file = setup.ask(question, "--mllp-certificate", usual or (None if wants_tls else NONE))
+    usual = NONE if setup.is_given("--mllp-plain") else certificate or (None if wants_tls else NONE)
+    file = setup.ask(question, "--mllp-certificate", usual)
     if not file:
         return _accept_plain_feed(setup, place)
     file = (certificate or "new") if file == "auto" else file

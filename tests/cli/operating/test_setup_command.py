@@ -237,6 +237,10 @@ def test_setup_makes_certificates_with_which_engine_and_node_trust_each_other(fo
     assert setup(folder, "hl7 --unattended --mllp-certificate new").returncode == 0
     assert (folder / "north.gateway/mllp-clients.pem").read_text() in (folder / "north-engine.pem").read_text()
 
+    assert setup(folder, "hl7 --unattended --mllp-certificate none").returncode == 2
+    assert setup(folder, "hl7 --unattended --mllp-plain").returncode == 0
+    assert saved(folder)["source"]["mllp"] == "10.0.0.5:2575"
+
 
 def test_only_a_newly_given_sender_loses_its_chain_and_one_for_servers_is_refused(folder: Path) -> None:
     feed = f"hl7 --unattended --mllp 127.0.0.1:2575 --number-system {SYSTEM}"
