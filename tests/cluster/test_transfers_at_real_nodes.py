@@ -59,7 +59,7 @@ def test_the_desk_confirms_a_transfer_and_the_physician_sees_both_hospitals_alle
         check(desk)
         desk.press("#worklist button", "Same person")
         assert desk.see("#worklist .question").count("Ada Berg (born") == 2
-        desk.press("#worklist [data-confirm]")
+        desk.press("#worklist .question .grave")
         until(lambda: desk.run("return document.querySelector('#worklist').hidden"))
     town.settle()
     with browsing() as physician:
@@ -106,7 +106,7 @@ def test_her_pages_name_a_duplicate_until_the_desk_has_moved_its_records(town, d
         desk.press("button.person", "MRN 201")
         desk.press("#chart-links [data-kind=duplicate] button", "Same person")
         assert desk.see("#chart-links .question").count("Pia Berg (born") == 2
-        desk.press("#chart-links [data-confirm]")
+        desk.press("#chart-links .question .grave")
         desk.see("#chart-links [data-kind=move]")
         why = ("--reason", "OVRER", "--words", "collapsed at home")
         town.ask("access", "emergency", "--patient", duplicate, *why, "--as", "ben", "--node", "south")
@@ -126,16 +126,13 @@ def test_her_pages_name_a_duplicate_until_the_desk_has_moved_its_records(town, d
 
         desk.press("#chart-links button", "move the records")
         desk.see("#chart-links .question", "Nobody can undo this")
-        desk.press("#chart-links [data-confirm]")
+        desk.press("#chart-links .question .grave")
         until(lambda: desk.run("return !document.querySelector('#chart-links [data-kind=move]')"))
         desk.press("summary", "opt-out")
         desk.write("#objection [name=number]", "201")
         desk.write("#objection [name=by]", "Carla Roth")
         desk.press("#objection button")
-        desk.see("#opt-out-form", "Pia Berg, born")
-        desk.write("#opt-out-form [name=by]", "Carla Roth")
-        desk.press("#opt-out-form button")
-        desk.see("#said", "has an account")
+        desk.see("#opt-out-form", "has an account, so an opt-out changes nothing")
 
     listed = town.ask("record", "list", "--patient", "pia", *NORTH)
     assert ([each["category"] for each in listed["records"]], "incomplete" in listed) == (["allergy"], False)

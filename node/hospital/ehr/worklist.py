@@ -126,7 +126,7 @@ class _Task:
 def _kind_of(link: ChartLink, *, is_local: bool) -> str:
     # ``is_review`` on a match asks whether to move the duplicate's records. The last three kinds are possible links.
     if link.grade == "distinct":
-        return "separated"
+        return "separated" if link.by else "separated_there"
     if link.grade == "match":
         return "move" if link.is_review else "matched"
     if link.is_suspected_duplicate:
@@ -517,8 +517,10 @@ class IdentityReviewWorklist:
         )
         for link in links:
             # ``by`` names a person here, unless it is empty or ``BY_MERGE``. The desk can undo only its own refusal.
-            is_own_refusal = link.grade == "distinct" and link.by not in ("", BY_MERGE)
-            if (link.grade in ("match", "possible") or is_own_refusal) and (task := self._link_task(chart, link, by)):
+            # Another hospital's has no ``by``.
+            is_shown = link.by != BY_MERGE and bool(link.by or not self._store.mrns_of(link.chart))
+            is_refusal = link.grade == "distinct" and is_shown
+            if (link.grade in ("match", "possible") or is_refusal) and (task := self._link_task(chart, link, by)):
                 yield task
 
     def _link_task(self, chart: bytes, link: ChartLink, by: str) -> _Task | None:
@@ -532,6 +534,8 @@ class IdentityReviewWorklist:
         kind = _kind_of(link, is_local=bool(second.mrn))
         if kind == "move" and second.mrn and not self._may_move_records(link.chart, chart):
             kind = "matched"
+        if kind == "separated_there":
+            return _Task(kind=kind, first=first, second=second, actions={})
         decide = partial(self._index.link_charts, chart, link.chart, by=by)
         actions: dict[Decision, Callable[[], Awaitable[object]]] = {}
         # The other hospital tells neither traits nor a name once nothing fits, so the desk has nothing to compare.

@@ -34,7 +34,8 @@ async function searched(number, flags = {}) {
 
 for (const [who, flags, marks, mayClaim] of [
   ['an ordinary patient', {}, /^$/, true],
-  ['a protected patient', { protected: true }, /^Protected patient$/, true],
+  ['a protected patient', { protected: true, restrictions: ['protection'] }, /^Protected patient$/, true],
+  ['an opt-out in the EHR', { protected: true, restrictions: ['opt-out'] }, /^Opted out$/, true],
   ['a dead patient', { death: '2026-03-02' }, /^Died .*March.* 2026$/, false],
   ['a patient who died on an unknown day', { death: '' }, /^Has died$/, false],
 ]) {

@@ -1,7 +1,7 @@
 // The desk: first the person, then the code on their phone, then one confirmation.
 //
 // A visitor is a `person` from the hospital's list of names, and their chart, `file`, or null (desk_people.js). A chart
-// is `unclaimed` if the hospital has made it without an account. `objected`: the patient has opted out.
+// is `unclaimed` if the hospital has made it without an account. `objected`: an opt-out has closed it.
 // `desk_recovery`: they let this desk replace a lost key. `keys_to_confirm` are new keys that wait for its check, and
 // `accounts_to_recover` their other charts with such keys. desk_rules.js explains what a scanned code can ask for.
 import { post } from '../../js/node.js';
@@ -14,7 +14,7 @@ import { ownerCheck } from './activation.js';
 import { hospitalsToAsk } from './ask_hospital.js';
 import { checkCard, readScan } from './desk_codes.js';
 import { familySteps, guardianLines } from './desk_family.js';
-import { factsOf, FILES, finder, findPeople, hasDied, nameForm, nameOf, put, statusOf, typedIn, withFile } from './desk_people.js';
+import { factsOf, FILES, finder, findPeople, hasDied, hasOptedOut, nameForm, nameOf, put, statusOf, typedIn, withFile } from './desk_people.js';
 import { optOutByMrn, optOutStep } from './opt_out.js';
 import { letter } from './unclaimed.js';
 import { chartLinks, worklist } from './worklist.js';
@@ -46,12 +46,14 @@ class Desk {
   place = h('div', { id: 'visitor' });
   /** @type {Visitor | null} An answer about anybody else comes too late: the clerk has gone on. */
   #visitor = null;
+  /** @type {ReturnType<typeof chartLinks> | null} The open card's tasks. The worklist may have the same ones. */
+  #links = null;
   #step = h('div', { class: 'stack step' });
 
   /** @param {any} here */
   constructor(here) {
     this.here = here;
-    this.worklist = worklist(here);
+    this.worklist = worklist(here, () => this.#links?.refresh());
     // A new login loads the page again. It brings back these fields and sends this form.
     this.memory = h('form', { id: 'desk-memory', hidden: true, 'data-resume': true, onsubmit: doing((/** @type {HTMLFormElement} */ form) => this.#resume(form)) },
       h('input', { name: 'chosen' }), h('input', { name: 'scanned' }));
@@ -70,6 +72,7 @@ class Desk {
 
   close() {
     this.#visitor = null;
+    this.#links = null;
     this.memory.reset();
     put(this.place, html`<ol class="none steps tight">${['find', 'scan', 'confirm'].map((step) => html`<li>${words(`desk.step.${step}`)}</li>`)}</ol>`);
   }
@@ -90,7 +93,6 @@ class Desk {
     this.memory.elements.chosen.value = person.number;
     put(this.place, html`<section class="card stack">
       <div class="visitor no-print"><h2>${nameOf(person)}</h2>${statusOf(visitor)}
-        ${file?.objected ? html`<span class="status" id="opted-out">${words('desk.status.optedOut')}</span>` : omitted}
         <button class="plain" id="next-person" @click=${next}>${words('desk.nextPerson')}</button><p class="soft">${factsOf(person)}</p></div>
       ${guardianLines(file)}${this.#step}</section>`);
     this.#scan(visitor);
@@ -103,7 +105,7 @@ class Desk {
    */
   openOptOut(visitor, withdraws) {
     if (visitor !== this.#visitor) this.open(visitor);
-    this.#go(visitor, 'unclaimed.object', optOutStep(this.here, visitor, withdraws, () => this.#refresh(visitor, visitor.person)));
+    this.#go(visitor, 'unclaimed.object', optOutStep(this.here, visitor, withdraws, (person) => this.#refresh(visitor, person)));
   }
 
   /**
@@ -137,6 +139,7 @@ class Desk {
     const { here } = this;
     const { person, file } = visitor;
     const hasAccount = Boolean(file && !file.unclaimed);
+    const mayGetChart = here.hospitals.registers_without_key && !hasOptedOut(visitor);
     const read = doing(async (/** @type {HTMLFormElement} */ form) => {
       const field = /** @type {HTMLInputElement} */ (form.elements.namedItem('code'));
       // A scanner types where the focus is: the next code replaces this one.
@@ -159,10 +162,11 @@ class Desk {
     this.memory.elements.scanned.value = '';
     const chartButtons = html`<button id="correct" @click=${correct}>${words('desk.correct')}</button>
       ${file ? html`<button id="ask-hospital" @click=${askHospital}>${words('askHospital.title')}</button>` : omitted}
-      <button id="opt-out" @click=${() => this.openOptOut(visitor, Boolean(file?.objected))}>${words('unclaimed.object')}</button>`;
+      <button id="opt-out" @click=${() => this.openOptOut(visitor, hasOptedOut(visitor))}>${words('unclaimed.object')}</button>`;
     /** @param {string} decision */
     const onDecided = (decision) => (decision === 'end' ? this.#refresh(visitor, person) : this.worklist.refresh());
-    const links = file ? chartLinks(here, file.patient, onDecided) : omitted;
+    this.#links = file && chartLinks(here, file.patient, onDecided);
+    const links = this.#links?.place ?? omitted;
     if (hasDied(visitor)) {
       const notice = h('div', { id: 'has-died', tabindex: '-1' }, words('trouble.claim.patient_died'));
       put(this.#step, notice, html`<div class="row others">${chartButtons}</div>${links}`);
@@ -179,10 +183,10 @@ class Desk {
         ${hasAccount ? html`<button id="add-child" @click=${addChild}>${words('family.add')}</button>
           <button id="check-owner" @click=${checkOwner}>${words('activation.check')}</button>
           <button id="lost-key" @click=${lost}>${words('desk.lostKey')}</button>`
-    : html`<button id="to-letter" ?hidden=${!file && !this.here.hospitals.registers_without_key} @click=${doing(() => this.#letter(visitor))}>${words(file ? 'desk.showLetter' : 'desk.noPhone')}</button>`}
+    : html`<button id="to-letter" ?hidden=${!file && !mayGetChart} @click=${doing(() => this.#letter(visitor))}>${words(file ? 'desk.showLetter' : 'desk.noPhone')}</button>`}
         ${chartButtons}
       </div>
-      ${file || !this.here.hospitals.registers_without_key ? omitted : html`<p class="soft">${words('desk.noPhoneHint')}</p>`}
+      ${file || !mayGetChart ? omitted : html`<p class="soft">${words('desk.noPhoneHint')}</p>`}
       ${links}`);
     this.#step.querySelector('input').focus();
   }

@@ -11,7 +11,7 @@ import { endOfCode } from '../codes.js';
 import { nameAndBirth } from '../names.js';
 import { html, omitted } from '../template.js';
 import { doing, h, say } from '../view.js';
-import { fileOf, nameOf, samePerson } from './desk_people.js';
+import { fileOf, FILES, nameOf, samePerson } from './desk_people.js';
 import { taskFor } from './desk_rules.js';
 import { checkFields, needsSecond, noteCheck } from './unclaimed.js';
 
@@ -88,10 +88,10 @@ async function callIn(here, scanned) {
  */
 export function checkCard(here, { person, file }, code, done) {
   const { me, network } = here;
-  const [isClaim, same] = [code.task === 'claim', samePerson()];
+  const [isClaim, same] = [code.task === 'claim', samePerson(here)];
   const isRecovery = code.task === 'startRecovery' || code.task === 'confirmRecovery';
   const isStranger = isRecovery && !person.patient;
-  const link = () => same.confirming((isSame) => post(me, '/v1/patient-names', { number: person.number, patient: code.did, same_person: isSame }));
+  const link = () => same.store({ number: person.number, patient: code.did });
   const unlinked = h('p', { class: 'card alarm', id: 'unlinked', hidden: true }, words('desk.unlinked'));
   // A second press, after the link has failed, must not sign the call again. A 'link' has no call.
   let isSigned = !code.body;
@@ -109,6 +109,10 @@ export function checkCard(here, { person, file }, code, done) {
         unlinked.hidden = !code.body;
         throw error;
       });
+    }
+    // The clerk has compared the identity card, which other hospitals ask for before they give this account a chart.
+    if (['register', 'move'].includes(code.task) && !code.isByDelegate) {
+      await post(me, `${FILES}/checks`, { patient: code.did, key: code.did, evidence: 'photo-id', by: me.isByLogin ? '' : 'operator' });
     }
     await done({ ...person, patient: person.patient ?? code.did });
   });

@@ -70,6 +70,7 @@ function appointment(here, parent, child, place, age) {
     const args = { patient: parseDid(patient), delegate: parseDid(parent.patient), scopes: SCOPES, until_s: untilS };
     const about = { nonce: random(16), untilS: nowS() + LIFETIME_S, payer: member, signers: [unhex(key)] };
     await signLast(me, network, bodyOf(network, { ...about, method: 'identity.appoint_guardian', args }), []);
+    say('');
     put(place, html`<p id="appointed">${wordsWith('family.done', { ...names, child: h('strong', {}, names.child), day: day(untilS * 1000) })}</p>
       <p>${others ? words('desk.notCovered', { hospitals: here.names.hospitals(others) }) : ''} ${words('family.onlyHere')}</p>
       <p>${words('family.next', names)}</p>`);

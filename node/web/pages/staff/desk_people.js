@@ -49,13 +49,17 @@ export const factsOf = (person) => [person.birth_date && words('desk.born', { da
 export const hasDied = ({ person, file }) => (file ?? person).death !== undefined;
 
 /** @param {Visitor} visitor */
+export const hasOptedOut = ({ person, file }) => (file ?? person).restrictions?.includes('opt-out') ?? false;
+
+/** @param {Visitor} visitor */
 export function statusOf({ person, file }) {
-  const { death, protected: isProtected } = file ?? person;
+  const { death, restrictions = [] } = file ?? person;
   const died = death ? words('desk.status.died', { day: birthday(death) }) : words('desk.status.hasDied');
   const status = !file ? 'none' : file.unclaimed ? 'unclaimed' : 'account';
   return html`<span class="statuses"><span class="status ${status}">${words(`desk.status.${status}`)}</span>
     ${death === undefined ? omitted : html`<span class="status flag">${died}</span>`}
-    ${isProtected ? html`<span class="status flag">${words('desk.status.protected')}</span>` : omitted}</span>`;
+    ${restrictions.includes('opt-out') ? html`<span class="status flag opted-out">${words('desk.status.optedOut')}</span>` : omitted}
+    ${restrictions.includes('protection') ? html`<span class="status flag">${words('desk.status.protected')}</span>` : omitted}</span>`;
 }
 
 /**
@@ -82,14 +86,13 @@ async function findIdentified(here, typed) {
  * @param {(person: Person) => Promise<void>} saved
  */
 export function nameForm(here, person, searched, saved) {
-  const same = samePerson();
+  const same = samePerson(here);
   const save = doing(async (/** @type {HTMLFormElement} */ form) => {
     const { same_person: _, ...typed } = typedIn(form);
     const isRenumbered = person && typed.number.trim() !== numberOf(person);
     const number = person && !isRenumbered ? person.number : typed.number;
     const replaces = isRenumbered && numberOf(person) ? person.number : '';
-    await saved(await same.confirming((isSame) =>
-      post(here.me, '/v1/patient-names', { ...typed, number, replaces, patient: person?.patient ?? '', same_person: isSame })));
+    await saved(await same.store({ ...typed, number, replaces, patient: person?.patient ?? '' }));
   });
   /** @type {(name: string, label: string, value?: string | null, required?: boolean) => HTMLElement} */
   function field(name, label, value = '', required = false) {
@@ -111,16 +114,38 @@ export function nameForm(here, person, searched, saved) {
   </form>`;
 }
 
-/** A box that appears if the hospital knows the number with another name, so that the clerk can confirm the person. */
-export function samePerson() {
+/**
+ * Stores a name under an MRN. If the hospital knows that with another name, a `box` shows whose it is, so that the clerk
+ * can confirm the person. The tick counts only for the MRN that was shown.
+ * @param {any} here
+ */
+export function samePerson(here) {
   const input = h('input', { type: 'checkbox', name: 'same_person' });
-  const box = h('label', { class: 'choice', hidden: true }, input, h('span', {}, words('desk.samePerson')));
-  /** @param {(isSame: boolean) => Promise<Person>} store */
-  const confirming = (store) => store(input.checked).catch((error) => {
-    if (error.code?.endsWith('.unconfirmed')) box.hidden = false;
-    throw error;
-  });
-  return { box, confirming };
+  const box = h('div', { class: 'card alarm tight same-person', hidden: true });
+  let shownNumber = '';
+
+  /** @param {{ number: string, patient: string }} stated */
+  async function showKnown({ number, patient }) {
+    /** @type {any[]} */
+    const [found, file] = await Promise.all([findPeople(here, { number }), patient && fileOf(here, patient)]);
+    const known = [...found.filter((/** @type {any} */ { exact }) => exact), file].filter((each) => each?.name);
+    const lines = new Set(known.map((each) => `${each.name} · ${factsOf({ ...each, address: null })}`));
+    put(box, h('p', {}, words('desk.knownAs')), [...lines.size ? lines : [words('desk.unnamed')]].map((line) => h('p', {}, h('strong', {}, line))),
+      h('label', { class: 'choice' }, input, h('span', {}, words('desk.samePerson'))));
+    [shownNumber, input.checked, box.hidden] = [number, false, false];
+  }
+
+  /** @type {(stated: any) => Promise<Person>} */
+  async function store(stated) {
+    const isSame = input.checked && stated.number === shownNumber;
+    const stored = await post(here.me, '/v1/patient-names', { ...stated, same_person: isSame }).catch(async (error) => {
+      if (error.code?.endsWith('.unconfirmed')) await showKnown(stated);
+      throw error;
+    });
+    say('');
+    return stored;
+  }
+  return { box, store };
 }
 
 /**

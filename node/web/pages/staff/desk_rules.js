@@ -12,10 +12,10 @@ import { Trouble } from '../../js/errors.js';
 
 /**
  * @typedef {{ patient: string | null, name: string | null, birth_date: string | null, number: string | null, address?: string | null,
- *   death?: string, protected?: boolean, identified_as?: string, merged_with?: string[] }} Person
+ *   death?: string, restrictions?: string[], identified_as?: string, merged_with?: string[] }} Person
  * @typedef {{ patient: string, unclaimed: boolean, second_member_needed: boolean, objected: boolean, private_from_age?: number, pages: string | null,
  *   claimed_height?: number | null, no_new_files?: string | null, desk_recovery?: boolean, keys_to_confirm?: string[], accounts_to_recover?: string[],
- *   guardians?: { guardian: string, name: string | null, until: string }[], death?: string, protected?: boolean, other_charts_at?: string[] }} PatientFile
+ *   guardians?: { guardian: string, name: string | null, until: string }[], death?: string, restrictions?: string[], other_charts_at?: string[] }} PatientFile
  * @typedef {'register' | 'move' | 'claim' | 'startRecovery' | 'confirmRecovery' | 'recover' | 'link'} Task
  */
 

@@ -5,7 +5,7 @@ import { listed, words } from '../../words/words.js';
 import { plainField } from '../search.js';
 import { html } from '../template.js';
 import { choice, doing, say } from '../view.js';
-import { factsOf, FILES, findPeople, nameOf, typedIn, withFile } from './desk_people.js';
+import { factsOf, FILES, findPeople, hasOptedOut, nameOf, typedIn, withFile } from './desk_people.js';
 import { numberOf } from './desk_rules.js';
 import { clerkField } from './unclaimed.js';
 
@@ -36,7 +36,7 @@ async function record({ me, names }, number, form) {
     done.ended_sources && words('unclaimed.endedInEhr', { sources: listed(done.ended_sources) }),
     done.still_closed_by && words('unclaimed.stillClosed', { numbers: listed(done.still_closed_by.map(mrnValue)) }),
     done.other_charts_at && words('desk.notCovered', { hospitals: names.hospitals(done.other_charts_at) }),
-    words('unclaimed.onlyHere'),
+    outcomeOf(done) !== 'noEffect' && words('unclaimed.onlyHere'),
   ].filter(Boolean).join(' ');
 }
 
@@ -49,20 +49,21 @@ const wishes = (withdraws) => html`<div>${choice('wish', 'object', words('unclai
  * @param {any} here
  * @param {Visitor} visitor
  * @param {boolean} withdraws what is chosen at first
- * @param {() => Promise<unknown>} onSaved
+ * @param {(person: Visitor['person']) => Promise<unknown>} onSaved
  */
 export function optOutStep(here, { person, file }, withdraws, onSaved) {
   // A chart with a `claimed_height` began unclaimed. An opt-out changes nothing for one that began as an account.
-  const beganWithAccount = file && !file.unclaimed && !file.claimed_height && !file.objected;
-  const effect = beganWithAccount ? words('unclaimed.noEffect', { number: numberOf(person) }) : words('unclaimed.objectLead');
+  const beganWithAccount = file && !file.unclaimed && !file.claimed_height && !hasOptedOut({ person, file });
+  if (beganWithAccount && !withdraws) return html`<p class="card" id="opt-out-form">${words('unclaimed.noEffect', { number: numberOf(person) })}</p>`;
   const save = doing(async (/** @type {HTMLFormElement} */ form) => {
     const result = await record(here, String(person.number), form);
-    await onSaved();
+    const others = (person.restrictions ?? []).filter((each) => each !== 'opt-out');
+    await onSaved({ ...person, restrictions: typedIn(form).wish === 'withdraw' ? others : ['opt-out', ...others] });
     say(`${nameOf(person)}: ${result}`);
   });
   return html`<form class="stack" id="opt-out-form" @submit=${save}>
     <p>${words('desk.identity', { who: `${nameOf(person)}, ${factsOf({ ...person, address: null })}` })}</p>
-    ${wishes(withdraws)} <p class="card alarm only-guard">${effect}</p> ${clerkField(here)}
+    ${wishes(withdraws)} <p class="card alarm only-guard">${words('unclaimed.objectLead')}</p> ${clerkField(here)}
     <div class="row"><button class="main">${words('unclaimed.saveFor', { name: nameOf(person) })}</button></div>
   </form>`;
 }

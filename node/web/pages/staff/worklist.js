@@ -9,7 +9,7 @@
 import { get, post } from '../../js/node.js';
 import { birthday, hasWords, listed, time, words } from '../../words/words.js';
 import { html, omitted, stateful } from '../template.js';
-import { choice, doing, h, say } from '../view.js';
+import { choice, doing, h, question, say } from '../view.js';
 import { handOverCard, showLetter } from './activation.js';
 import { factsOf, FILES, nameOf, put } from './desk_people.js';
 import { numberOf } from './desk_rules.js';
@@ -21,15 +21,18 @@ import { numberOf } from './desk_rules.js';
  */
 
 const WORKLIST = `${FILES}/worklist`;
+// A task may be on the page twice, so its id cannot name its question.
+let questions = 0;
 
 /** @typedef {(task: string, decision: string, more?: object) => Promise<void>} Decide */
 
 /**
  * The open tasks. The section stays hidden while there are none.
  * @param {any} here
+ * @param {() => unknown} onDecided
  */
-export function worklist(here) {
-  return taskList(here, 'worklist', {}, (total) => html`<h2 tabindex="-1">${words('worklist.title', { total })}</h2>`);
+export function worklist(here, onDecided) {
+  return taskList(here, 'worklist', {}, (total) => html`<h2 tabindex="-1">${words('worklist.title', { total })}</h2>`, onDecided);
 }
 
 /**
@@ -39,7 +42,7 @@ export function worklist(here) {
  * @param {(decision: string) => unknown} onDecided
  */
 export function chartLinks(here, patient, onDecided) {
-  return taskList(here, 'chart-links', { patient }, () => html`<h3 tabindex="-1">${words('worklist.ofChart')}</h3>`, onDecided).place;
+  return taskList(here, 'chart-links', { patient }, () => html`<h3 tabindex="-1">${words('worklist.ofChart')}</h3>`, onDecided);
 }
 
 /**
@@ -50,7 +53,7 @@ export function chartLinks(here, patient, onDecided) {
  * @param {(decision: string) => unknown} onDecided
  * @returns {{ place: HTMLElement, refresh: () => Promise<void> }}
  */
-function taskList(here, id, query, heading, onDecided = () => {}) {
+function taskList(here, id, query, heading, onDecided) {
   const place = h('section', { id, class: 'tasks stack no-print', hidden: true });
 
   /** @param {{ tasks: Task[], total: number }} open */
@@ -150,6 +153,7 @@ function decisionButtons({ names }, { task, kind, first, second, decisions }, de
   const keyOf = (key) => (hasWords(`${key}.${kind}`) ? `${key}.${kind}` : key);
   /** @param {Entry} entry */
   const describe = (entry) => `${nameOf(entry)} (${[factsOf({ ...entry, address: null }), names.hospital(entry.member)].filter(Boolean).join(' · ')})`;
+  const id = `decision-${questions += 1}`;
   const buttons = stateful({ chosen: '' }, ({ chosen }, update) => {
     /** @param {string} decision */
     async function choose(decision) {
@@ -158,14 +162,14 @@ function decisionButtons({ names }, { task, kind, first, second, decisions }, de
       // The focus goes to the question, so that a second Enter confirms nothing.
       return /** @type {HTMLElement} */ (buttons.querySelector('[tabindex], button')).focus();
     }
+    const isBlind = chosen === 'same' && second && !second.name && !second.number;
     if (!chosen) {
       return html`<div class="row">${decisions.map((decision) =>
         html`<button data-decision=${decision} @click=${doing(() => choose(decision))}>${words(keyOf(`worklist.decision.${decision}`))}</button>`)}</div>`;
     }
-    return html`<div class="stack question" tabindex="-1">
-      <p><strong>${words(keyOf(`worklist.sure.${chosen}`), { first: describe(first), second: describe(second ?? first) })}</strong></p>
-      <div class="row"><button class="main" data-confirm @click=${doing(() => decide(task, chosen))}>${words('worklist.confirm')}</button>
-        <button @click=${() => choose('')}>${words('app.back')}</button></div></div>`;
+    const places = { first: describe(first), second: describe(second ?? first), hospital: second && names.hospital(second.member) };
+    return question(id, words(isBlind ? 'worklist.sure.nameless' : keyOf(`worklist.sure.${chosen}`), places), words('worklist.confirm'),
+      doing(() => decide(task, chosen)), () => choose(''));
   });
   return buttons;
 }

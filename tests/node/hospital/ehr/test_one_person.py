@@ -110,6 +110,9 @@ async def test_the_desk_undoes_each_decision_on_the_patients_card(north, south, 
 
     await decide_on_card(site, "901", "matched", "different")
     assert (await site.see("901"), await site.tasks()) == ([], [])
+    assert [each["second"]["name"] for each in await card(site, "901")] == ["Ada Berg"]
+    if site is south:
+        assert [(each["kind"], each["decisions"]) for each in await card(north, "101")] == [("separated_there", [])]
 
     await decide_on_card(site, "901", "separated", "same")
     assert (await site.see("901"), await site.tasks()) == (["Penicillin"], [])
