@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from caretrace.keys.keyfile import KEY_NAMES, create_key_file
 from caretrace.protocol.ids import IdKind
+from node.formats.conversion.sensitive_allergies import UNNAMED_SUBSTANCE
 from node.hospital.ehr.fhir.inventories import ExportedResourceList
 from node.hospital.records.corrections.withdrawal import withdraw_record
 from node.hospital.records.store import record_identity
@@ -287,7 +288,7 @@ async def test_an_inherited_guess_closes_the_replacement_but_not_its_allergy(tow
     assert await town.search(ALLERGY) == ["Latex"]
 
 
-@pytest.mark.parametrize(("stated", "allergies"), [({}, ["Latex"]), ({"meta": HIV}, [])])
+@pytest.mark.parametrize(("stated", "allergies"), [({}, ["Latex"]), ({"meta": HIV}, [UNNAMED_SUBSTANCE])])
 async def test_only_a_stated_label_of_a_plain_letter_closes_its_replacements_allergy(town, stated, allergies):
     await start_sync(town, plain("d0", description="HIV infection") | stated, plain("d1", "d0"))
     await keep_private(town, "HIV")
