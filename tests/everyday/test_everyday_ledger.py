@@ -323,13 +323,13 @@ def test_voters_learn_what_a_removal_costs(network: RunningNetwork) -> None:
     assert network.refusal(*proposing, "--node", "south", exit_code=4)["code"] == "member.holds_records"
     proposal = network.ask(*proposing, "--node", "south", "--force")["proposal"]
     voting = ("vote", proposal, "--key", key_of(network, "south"))
-    assert network.refusal("members", *voting, "--node", "south", exit_code=4)["code"] == "member.holds_records"
+    assert "propose succeed north" in network.refusal("members", *voting, "--node", "south", exit_code=4)["hint"]
+    assert "propose succeed north" in network.run("members", "proposals", "--node", "south").stderr
 
     for words in (("proposals",), (*voting, "--force")):
         told = network.run("members", *words, "--node", "south").stderr
         assert "1 record that only north holds would become unreadable" in told
         assert "3 validators, and 1 may fail, but none may be dishonest" in told
-        assert "propose succeed north" in told
 
 
 def test_an_auditor_sees_who_was_enrolled_and_which_proposal_got_a_vote(network: RunningNetwork, reads) -> None:
