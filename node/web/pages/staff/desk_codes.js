@@ -4,7 +4,7 @@
 import { encodeDid, parseDid, random, unhex } from '../../js/bytes.js';
 import { bodyOf } from '../../js/ledger.js';
 import { readCode, readHelpersCode } from '../../js/newcomer.js';
-import { get, nowS, post } from '../../js/node.js';
+import { get, ledgerNowS, post } from '../../js/node.js';
 import { signLast } from '../../js/office.js';
 import { words, wordsWith } from '../../words/words.js';
 import { endOfCode } from '../codes.js';
@@ -58,7 +58,7 @@ async function recoveryIn(here, scanned) {
   const isSecond = (await fileOf(here, encodeDid(patient))).keys_to_confirm?.includes(encodeDid(newKey));
   const { member, service_key: key } = await get(me, '/v1/status');
   const body = bodyOf(network, {
-    nonce: random(16), untilS: nowS() + RECOVERY_LIFETIME_S, payer: member, signers: [unhex(key)],
+    nonce: random(16), untilS: ledgerNowS() + RECOVERY_LIFETIME_S, payer: member, signers: [unhex(key)],
     method: isSecond ? 'identity.confirm_recovery' : 'identity.start_recovery', args: { patient, signing_key: newKey },
   });
   return { did: encodeDid(patient), key: encodeDid(newKey), task: isSecond ? 'confirmRecovery' : 'startRecovery', body };

@@ -2,7 +2,7 @@
 import { parseDid, random, unhex } from '../../js/bytes.js';
 import { Trouble } from '../../js/errors.js';
 import { bodyOf } from '../../js/ledger.js';
-import { get, nowS, post } from '../../js/node.js';
+import { get, ledgerNowS, nowS, post } from '../../js/node.js';
 import { signLast } from '../../js/office.js';
 import { day, words, wordsWith } from '../../words/words.js';
 import { html } from '../template.js';
@@ -68,7 +68,7 @@ function appointment(here, parent, child, place, age) {
     const { other_charts_at: others } = await fileOf(here, patient);
     await noteCheck(here, patient, String(parent.patient), form);
     const args = { patient: parseDid(patient), delegate: parseDid(parent.patient), scopes: SCOPES, until_s: untilS };
-    const about = { nonce: random(16), untilS: nowS() + LIFETIME_S, payer: member, signers: [unhex(key)] };
+    const about = { nonce: random(16), untilS: ledgerNowS() + LIFETIME_S, payer: member, signers: [unhex(key)] };
     await signLast(me, network, bodyOf(network, { ...about, method: 'identity.appoint_guardian', args }), []);
     say('');
     put(place, html`<p id="appointed">${wordsWith('family.done', { ...names, child: h('strong', {}, names.child), day: day(untilS * 1000) })}</p>
