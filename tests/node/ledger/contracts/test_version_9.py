@@ -87,6 +87,7 @@ BUT_BEN = provision(members=("south",), purposes=("TREAT",), provisions=(provisi
     [
         (TO_BEN, STOP_BEN, True),
         (GROUPED, STOP_BEN, True),
+        (provision("deny", practitioners=(BEN,), purposes=("TREAT",), provisions=(provision(),)), STOP_BEN, True),
         (SOUTH, StopSharing(None, "south"), True),
         (NURSES, StopSharing(None, "south"), True),
         (NURSES, StopSharing(None, "south/nurse"), True),
@@ -136,7 +137,8 @@ def test_a_grant_cannot_pass_a_stop_by_naming_a_block_that_does_not_exist_yet(ah
 def test_a_stop_ends_open_permits_and_never_an_exclusion():
     story = Nine()
     story.grant(TO_BEN)
-    hidden = story.act(Exclude(provision("deny", practitioners=(BEN,), categories=("note",)), False))
+    all_but_ben = provision("deny", categories=("note",), provisions=(provision(practitioners=(BEN,)),))
+    hidden = story.act(Exclude(all_but_ben, False))
     permit = derived_id(story.request().id)
 
     story.act(STOP_BEN)
@@ -215,6 +217,18 @@ def test_a_renewal_keeps_a_grant_only_up_to_the_delegations_last_second(late_s, 
     story.delegate(30)
 
     assert story.reads_after(1) == is_kept
+
+
+def test_a_stop_in_a_terms_last_second_ends_the_grant_so_that_no_renewal_keeps_it():
+    story = Nine()
+    until_s = story.time_s + DAY_S
+    story.act(Delegate(DORA.key, ("consent",), until_s))
+    story.dora_grants()
+    story.time_ms = (until_s - 1) * 1000
+
+    outcomes = story.order(story.signed(STOP_BEN), story.signed(Delegate(DORA.key, ("consent",), until_s + DAY_S)))
+
+    assert ([each.code for each in outcomes], story.reads_after()) == (["ok", "ok"], False)
 
 
 def test_all_grants_of_a_delegate_end_with_her_and_are_stored_as_she_has_signed_them():
