@@ -96,6 +96,7 @@ def test_it_follows_without_its_token_and_votes_and_serves_once_that_is_back(net
 
 @pytest.mark.long
 def test_it_starts_with_a_wrong_pin_says_so_and_continues_when_the_file_is_corrected(network, hsm):
+    network.ask("staff", "hospital", "North General", "--node", "north")  # A start signs this list again.
     network.kill("north")
     hsm.pin_file.write_text("blue-heron")
     network.ask("start", "--background", "--home", str(network.place("north").home))
@@ -152,7 +153,7 @@ def test_rekey_moves_a_running_hospital_into_its_token(network, hsm):
 
 
 @pytest.mark.long
-def test_a_hospital_whose_token_is_lost_gets_keys_in_a_file_through_another_member(network, hsm, tmp_path):
+def test_a_hospital_whose_token_and_machine_are_lost_gets_keys_in_a_file_through_another_member(network, hsm, tmp_path):
     home = Home(network.place("south").home)
     here = ("--home", str(home.path))
     cold = ("--key", cold_key(network, "south"))
@@ -164,6 +165,12 @@ def test_a_hospital_whose_token_is_lost_gets_keys_in_a_file_through_another_memb
     secrets = old.open_secrets(None) | gone
     home.key_file.unlink()
     create_key_file(home.key_file, "node", secrets, None)
+    backups, key = str(tmp_path / "backups"), str(tmp_path / "backup.key")
+    recipient = network.ask("backup", "key", key, "--no-passphrase")["recipient"]
+    network.ask("backup", "create", backups, "--to", recipient, *here)
+    shutil.rmtree(home.path)
+    restore = ("restore", backups, "--key", key, *here, "--organisation-key", cold[1])
+    assert network.refusal(*restore, exit_code=3)["code"] == "token.unavailable"
 
     card = network.ask("members", "rekey", "--new-card", "--no-token", *here)["card"]
     network.ask("members", "rekey", "--card", card, "--out", keys, "--node", "west")
@@ -172,6 +179,7 @@ def test_a_hospital_whose_token_is_lost_gets_keys_in_a_file_through_another_memb
     network.ask("receipt", "state", "member", "south", "--out", receipt, "--node", "west")
     network.ask("ledger", "export", "--epochs", "--out", epochs, "--node", "west")
     network.ask("members", "rekey", "--appointed", receipt, "--epochs", epochs, *here)
+    network.ask(*restore)
     network.start("south")
 
     assert in_token(network, "south") == set()

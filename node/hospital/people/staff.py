@@ -8,6 +8,7 @@ The privacy officer's table of staff is a different list: see ``node.hospital.ac
 
 import logging
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import lru_cache
 from hashlib import sha256
 from typing import NamedTuple
@@ -17,7 +18,7 @@ from typing_extensions import override
 
 from caretrace.operations.operation import OneLine
 from caretrace.protocol.codec import Bytes32, Bytes64, DecodeError, Form, MemberName, Uint, Value, encode
-from caretrace.protocol.signatures import SignatureError, sign, verify_signature
+from caretrace.protocol.signatures import SignatureError, SignerUnavailableError, sign, verify_signature
 from node.formats.fhir.patient_matching import name_tokens
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
@@ -137,8 +138,10 @@ class StaffListService(Worker[str]):
         try:
             content = _LIST.decode(_SIGNED.decode(signed).content)
             if member == self._custodian.member:
-                # The service key may have been replaced since.
-                self._kept[member] = self._sign(content)
+                self._kept[member] = StoredStaffList(signed, content, dict(content.names))
+                # The service key may have been replaced since. A node whose token is down restarts when it is back.
+                with suppress(SignerUnavailableError):
+                    self._kept[member] = self._sign(content)
             else:
                 self._kept[member] = self._checked(member, signed)
         except (DecodeError, SignatureError) as error:

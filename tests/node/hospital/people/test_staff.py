@@ -2,7 +2,9 @@
 
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -11,6 +13,7 @@ import trio.testing
 from caretrace.protocol.codec import encode
 from node.hospital.people.staff import RETRY_S, StaffListError, StaffListService
 from node.hospital.vault.folder import PrivateFolder
+from node.runtime.token_watch import TokenDownError
 from tests.support.clocks import with_clock
 from tests.support.live_node import LiveChain, MemberNode, all_is_done
 from tests.support.small_ledger import Actor
@@ -60,6 +63,16 @@ async def test_a_changed_list_reaches_the_other_members_and_stays_after_a_restar
     kept = reopened(north)
     assert (first, kept.name_of(BEN.key, "south")) == ("Dr Ben Osei", "Dr Ben Osei-Bonsu")
     assert (kept.of("south").hospital, kept.of("south").contact) == ("South General", "privacy@south.example")
+
+
+async def test_a_node_whose_token_is_down_starts_with_its_own_list(hospitals: tuple[MemberNode, MemberNode]) -> None:
+    _, south = hospitals
+    await south.staff_lists.change(None, None, {BEN.key: "Dr Ben Osei"})
+    custodian = replace(south.context.custodian, service_seed=Mock(sign=Mock(side_effect=TokenDownError)))
+
+    kept = StaffListService(replace(south.context, custodian=custodian), PrivateFolder(south.folder / "staff"))
+
+    assert kept.name_of(BEN.key, "south") == "Dr Ben Osei"
 
 
 async def test_names_that_are_added_at_once_are_all_kept(hospitals: tuple[MemberNode, MemberNode]) -> None:
