@@ -5,11 +5,13 @@ token. Meanwhile the node follows the ledger over the connections that it has, a
 does not answer. Once the token signs again, the node restarts within its process: its consensus engine was cut off in
 the middle of a step, and continues from the vote log.
 
+One thread makes all calls of the token. If a call hangs, its caller gives up, and that counts as a failure.
+
 A refused PIN is not tried again until its file changes, also not by the next process.
 """
 
-import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -25,6 +27,7 @@ from node.hospital.vault.errors import VaultUnreachableError
 
 T = TypeVar("T")
 CHECK_EVERY_S = 2.0
+ANSWER_S = 10.0
 
 
 class TokenDownError(SignerUnavailableError, VaultUnreachableError):
@@ -53,7 +56,7 @@ class TokenWatch:
         """``refusal_file`` records which version of the PIN's file the token has refused."""
         self.problem = ""
         self._keys: list[TokenKey] = []
-        self._lock = threading.Lock()
+        self._thread = ThreadPoolExecutor(1)
         self._refusal_file = refusal_file
         self._refused = refusal_file.read_text(errors="replace") if refusal_file.exists() else ""
 
@@ -74,19 +77,25 @@ class TokenWatch:
                 return
 
     def _check(self) -> bool:
-        with self._lock, suppress(TokenDownError):
+        with suppress(TokenDownError):
             for key in self._keys:
-                self._use(key, key.check)
+                self._ask(key, key.check)
             return True
         return False
 
     def _sign(self, key: TokenKey, message: bytes) -> bytes:
-        # Consensus must not wait for the lock while a check tries to reach the token.
-        if not self.problem:
-            with self._lock:
-                if not self.problem:
-                    return self._use(key, partial(key.sign, message))
-        raise TokenDownError
+        if self.problem:
+            raise TokenDownError
+        return self._ask(key, partial(key.sign, message))
+
+    def _ask(self, key: TokenKey, work: Callable[[], T]) -> T:
+        call = self._thread.submit(self._use, key, work)
+        try:
+            return call.result(ANSWER_S)
+        except TimeoutError:
+            call.cancel()
+            self.problem = f"{key.uri.describe_token()} does not answer"
+            raise TokenDownError from None
 
     def _use(self, key: TokenKey, work: Callable[[], T]) -> T:
         pin_version = _version_of(key.uri.pin_file)

@@ -1,10 +1,11 @@
 """What a node does with a hardware token that fails."""
 
 import os
+import threading
 
 import pytest
 
-from caretrace.keys.hardware_token import TokenUri
+from caretrace.keys.hardware_token import TokenKey, TokenUri
 from caretrace.keys.keyfile import new_node_keys
 from caretrace.protocol.signatures import sign, verify_signature
 from node.runtime import token_watch
@@ -42,6 +43,22 @@ async def test_after_one_failure_nothing_is_signed_until_the_node_restarts(hsm, 
     with pytest.raises(TokenDownError):
         sign(watched, b"vote")
     assert watch.problem.startswith("the token north ")
+    assert await restarts_of(watch) == ["the hardware token signs again"]
+
+
+async def test_a_token_that_hangs_is_down_until_it_answers(key, tmp_path, monkeypatch):
+    watch = TokenWatch(tmp_path / "refused")
+    watched = watch.watch(key)
+    is_back = threading.Event()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(token_watch, "ANSWER_S", 0.01)
+        patch.setattr(TokenKey, "sign", lambda *_: is_back.wait(60))
+        with pytest.raises(TokenDownError):
+            sign(watched, b"vote")
+    is_back.set()
+
+    assert watch.problem == "the token north does not answer"
     assert await restarts_of(watch) == ["the hardware token signs again"]
 
 
