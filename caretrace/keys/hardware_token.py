@@ -26,7 +26,7 @@ _ED25519 = bytes.fromhex("06032b6570")  # Its object identifier in DER (RFC 8410
 _PIN_BYTES_MAX = 1024
 _OF_TOKEN = ("token", "manufacturer", "model", "serial", "slot-id")
 _OF_KEY = ("object", "id", "type")
-_OF_QUERY = ("module-path", "module-name", "pin-source")
+_OF_QUERY = ("module-path", "pin-source")
 _WRONG_PIN = ("PinIncorrect", "PinInvalid", "PinLenRange", "PinExpired", "PinLocked")
 
 
@@ -280,8 +280,7 @@ def _matches(token: Any, uri: TokenUri) -> bool:
 def _module_path(uri: TokenUri) -> str:
     """Return the module to load. Without one, p11-kit offers the tokens of all modules that the system has."""
     if not uri.text("module-path"):
-        name = Path(uri.text("module-name")).name
-        return f"lib{name}.so" if name else "p11-kit-proxy.so"
+        return "p11-kit-proxy.so"
     path = Path(os.path.realpath(uri.text("module-path")))
     try:
         owners = {each.stat().st_uid for each in (path, *path.parents)}

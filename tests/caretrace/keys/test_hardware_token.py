@@ -32,8 +32,8 @@ def made(uri: str):
         ("pkcs11:", {}),
         ("PKCS11:token=My%20token;id=%01%FF", {"token": b"My token", "id": b"\x01\xff"}),
         (
-            "pkcs11:object=a%3Bb;type=private?module-name=p11",
-            {"object": b"a;b", "type": b"private", "module-name": b"p11"},
+            "pkcs11:object=a%3Bb;type=private?module-path=/p11.so",
+            {"object": b"a;b", "type": b"private", "module-path": b"/p11.so"},
         ),
         ("pkcs11:token=Zürich?pin-source=/a%26b", {"token": "Zürich".encode(), "pin-source": b"/a&b"}),
     ],
@@ -57,6 +57,7 @@ def test_the_pin_source_is_a_path_or_a_file_uri(source):
         "pkcs11:tokn=a",
         "pkcs11:module-path=/a.so",
         "pkcs11:?module-path=a.so",
+        "pkcs11:?module-name=softhsm2",
         "pkcs11:?pin-source=pin",
         "pkcs11:?pin-value=4711",
         "pkcs11:?module-path=/a.so;pin-value=4711",
