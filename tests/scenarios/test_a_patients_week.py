@@ -189,7 +189,7 @@ def see_the_page(phone: Browser, days: list[str]) -> None:
     phone.see("#week h2", "people looked this week")
     phone.press("nav a", "Activity")
     phone.see("[data-page=seen] #checked.passed")
-    phone.press("#covered.passed summary")
+    phone.press("#covered:not(:has(#check-logs)) summary")
     assert SEALED.search(phone.see("#covered", "name no entry that is missing"))
     phone.see("main", "Looked you up, without opening")
     assert [name for name in texts(phone, "[data-came] strong") if name in PEOPLE] == PEOPLE

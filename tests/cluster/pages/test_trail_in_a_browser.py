@@ -102,7 +102,7 @@ def see_and_prove_the_nurse(phone: Browser, folder: Path) -> None:
     folder.mkdir()
     phone.keep_downloads(folder)
     phone.press("nav a", "Activity")
-    phone.press("#covered.passed summary")
+    phone.press("#covered:not(.passed) summary", "partly checked")
     phone.see("#covered", "match its seals: 2 of 4")
     phone.see("[data-came=ehr]", "Nils Berg")
     phone.press("#lists summary")
@@ -154,7 +154,7 @@ def act_for_her(phone: Browser, network: RunningNetwork, page: str) -> None:
     # South fetches north's log with the delegate's pass.
     phone.see("[data-came=ehr]", "Nils Berg")
     phone.press("nav a", "Activity")
-    phone.press("#covered.passed summary")
+    phone.press("#covered:not(.passed) summary", "partly checked")
     # The fifth entry is the `record show` of north's operator.
     phone.see("#covered", "match its seals: 2 of 5")
     phone.see("[data-came=ehr]", "Nils Berg")
