@@ -340,3 +340,24 @@ def test_only_the_status_refused_ends_a_day_after_its_end_date(status, day, has_
 
     assert {*map(source_of_opt_out, flags)} == {"CON/001"}
     assert [has_opt_out_expired(flag, day) for flag, is_set in flags.items() if is_set] == has_expired
+
+
+@pytest.mark.parametrize(
+    ("name", "status", "reading"),
+    [
+        ("HIE OPT OUT", "A", "undecided"),
+        ("HIE_Opt-Out", "", "undecided"),
+        ("Widerspruch", "A", "undecided"),
+        ("Do not share my records", "A", "undecided"),
+        ("Health information exchange", "N", "undecided"),
+        ("Health information exchange", "No", "undecided"),
+        ("Health information exchange", "A", "unknown"),
+        ("Refusal of blood transfusion", "A", "unknown"),
+        ("Consent to surgery", "A", "unknown"),
+        ("Living will", "N", "unknown"),
+    ],
+)
+def test_a_form_that_nobody_has_named_is_undecided_only_if_its_words_refuse_sharing(name, status, reading):
+    segment = ConSegment(type_code="F7", type_text=name.upper(), status=status.upper())
+
+    assert choice_in_con_segment(segment).reading == reading
