@@ -57,7 +57,7 @@ COMMAND_SYNONYMS = {
     "register": f"{_CREATE} enrol enroll",
     "revoke": f"{_DELETE} cancel end withdraw",
     "setup": "configure",
-    "config show": "settings",
+    "config": "settings",
     "ship": "send transfer",
     "show": "describe get info inspect view",
     "start": "run serve",
