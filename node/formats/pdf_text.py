@@ -15,6 +15,7 @@ def main() -> None:
     """Write the text of each page as soon as it is read. Fail if a page has no text, or files are embedded."""
     # A hardened service may not set limits. Then those of pypdf remain, on what it unpacks.
     with suppress(OSError, ValueError):
+        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # A crash must not write the file to a disk.
         resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
     logging.disable()
     document = PdfReader(BytesIO(sys.stdin.buffer.read()))

@@ -111,6 +111,7 @@ def main() -> None:
     """Answer one request."""
     # A hardened service may not set limits.
     with suppress(OSError, ValueError):
+        limits.setrlimit(limits.RLIMIT_CORE, (0, 0))  # A crash must not write the file to a disk.
         limits.setrlimit(limits.RLIMIT_AS, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
     request = _Request(*json.loads(os.environ[_REQUEST]))
     function = getattr(import_module(request.module), request.function)
