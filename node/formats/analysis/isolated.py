@@ -39,6 +39,10 @@ Arguments = TypeVarTuple("Arguments")
 Json = dict[str, Any]
 
 
+class AnalysisFailedError(FhirError):
+    """The process has crashed, was killed, or has exceeded a limit. Another try may succeed."""
+
+
 class LargeResource(dict[str, Any]):
     """Stands for the resource in ``content``, and has at most its small elements. Ask ``analyse`` about the rest."""
 
@@ -100,7 +104,7 @@ def call_isolated(function: Callable[[bytes, *Arguments], T], content: bytes, *a
             )
     except subprocess.SubprocessError:
         detail = f"it could not be analysed within {SECONDS_MAX} s and {MEMORY_BYTES_MAX >> 30} GiB. Split it"
-        raise FhirError(INVALID, "content", detail) from None
+        raise AnalysisFailedError(INVALID, "content", detail) from None
     response = msgspec.convert(json.loads(done.stdout), _Response)
     if response.error:
         raise FhirError(*response.error)

@@ -49,7 +49,7 @@ from caretrace.protocol.record import (
 from caretrace.protocol.transaction import calls_of
 from caretrace.protocol.treatment import DeclareTreatment
 from node.formats.analysis.identity_keys import RECORD_URN
-from node.formats.analysis.isolated import LargeResource, analyse
+from node.formats.analysis.isolated import AnalysisFailedError, LargeResource, analyse
 from node.formats.analysis.large_files import read_stream_as_resource
 from node.formats.analysis.search_fields import AMBIGUOUS, SearchFields, search_fields_of, search_fields_without_facts
 from node.formats.analysis.unsearchable import ALL_KINDS
@@ -247,9 +247,14 @@ class SearchIndex(Worker[bytes]):
         Raises:
             BlobError, SealError, VaultError: the record cannot be decrypted.
         """
-        index_entry.facts = facts = (
-            index_entry.facts or self._held.just_ingested.pop(index_entry.record) or self._opened(index_entry)
-        )
+        try:
+            index_entry.facts = facts = (
+                index_entry.facts or self._held.just_ingested.pop(index_entry.record) or self._opened(index_entry)
+            )
+        except AnalysisFailedError:
+            return AMBIGUOUS  # It is a gap in this search, and the next one tries again.
+        except FhirError:
+            index_entry.facts = facts = AMBIGUOUS
         return facts
 
     def read_resource(self, index_entry: SearchIndexEntry) -> dict[str, Any] | None:
@@ -269,12 +274,9 @@ class SearchIndex(Worker[bytes]):
         return None if first.startswith(PDF) else read_stream_as_resource(chunks, skips_large_zip=True, defers=defers)
 
     def _opened(self, index_entry: SearchIndexEntry) -> SearchFields:
-        try:
-            resource = self._resource_in(index_entry.record, defers=True)
-            if isinstance(resource, LargeResource):
-                return analyse(search_fields_without_facts, resource, tuple(index_entry.categories))
-        except FhirError:
-            return AMBIGUOUS
+        resource = self._resource_in(index_entry.record, defers=True)
+        if isinstance(resource, LargeResource):
+            return analyse(search_fields_without_facts, resource, tuple(index_entry.categories))
         return search_fields_of(resource, index_entry.categories, self._is_fact)
 
     def _is_fact(self, reference: str) -> bool:

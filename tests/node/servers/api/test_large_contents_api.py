@@ -6,12 +6,16 @@ import json
 import sys
 
 import pytest
+import trio
 
 from caretrace.protocol.codec import parse_typed_id
 from node.formats.analysis import contents, isolated
 from node.formats.analysis.isolated import is_large
 from node.hospital.records.ingest import service
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.store.search_index import SearchIndex
 from node.ledger.contracts.entries import RECORDS
+from tests.support.hospitals import PIA, Hospitals, content_of
 from tests.support.ingest_cases import hospital
 
 pytestmark = pytest.mark.slow
@@ -115,3 +119,18 @@ async def test_a_file_whose_analysis_fails_is_refused_and_not_filed_without_labe
     ((status, *_, detail),) = await file_twice(tmp_path / "large", TABLE)
 
     assert (status, "could not be analysed" in detail) == (400, True)
+
+
+def test_a_failed_analysis_is_a_gap_in_one_search_and_not_for_ever(tmp_path, monkeypatch):
+    hospitals = Hospitals(tmp_path)
+    about = RecordMetadata(patient=PIA.key, categories=("laboratory",))
+    trio.run(hospitals.north.uploads.upload, content_of(json.dumps(RESULT).encode()), about)
+    index = SearchIndex(hospitals.north.context, hospitals.north.held_records)
+    entry = index.entries_of(PIA.key)[-1]
+    monkeypatch.setattr(isolated, "IN_NODE_BYTES_MAX", 0)
+
+    with monkeypatch.context() as crashing:
+        crashing.setattr(sys, "executable", "false")
+        assert "Observation" in index.read_facts(entry).unsearched
+
+    assert index.read_facts(entry).kind == "Observation"
