@@ -51,7 +51,7 @@ class ChartRestrictions(msgspec.Struct, frozen=True, kw_only=True):
         frozen_account: the account that has activated it, while that account's own chart is frozen.
         is_paused: she may have opted out, so all its records are in doubt (``release_policy``).
         doubts: the causes for which single records may be (``store.doubts``).
-        lapsed: its consents that have ended while block time stood still.
+        lapsed, unended: its rules whose periods the ledger misjudges (``release_requests``).
     """
 
     has_freeze: bool = False
@@ -65,6 +65,7 @@ class ChartRestrictions(msgspec.Struct, frozen=True, kw_only=True):
     is_paused: bool = False
     doubts: frozenset[str] = frozenset()
     lapsed: frozenset[bytes] = frozenset()
+    unended: tuple[tuple[bytes, int], ...] = ()
 
     @property
     def is_confidential(self) -> bool:

@@ -64,13 +64,15 @@ def activating_account(state: StateReader, chart: bytes) -> bytes | None:
 
 def unexpired_grants(state: StateReader, chart: bytes, time_s: int) -> dict[bytes, ConsentEntry]:
     """Return a chart's consents whose period has not ended, also the revoked ones. The newest is first."""
+    return {consent: entry for consent, entry in unexpired_rules(state, chart, time_s) if not entry.is_exclusion}
+
+
+def unexpired_rules(state: StateReader, chart: bytes, time_s: int) -> list[tuple[bytes, ConsentEntry]]:
+    """Like ``unexpired_grants``, with the exclusions. It also finds those that the ledger's index has dropped."""
     patient = PEOPLE.get(state, chart)
     newest = patient.newest_consent if isinstance(patient, Patient) else None
-    return {
-        consent: entry
-        for consent, entry in walk_linked_list(newest, partial(CONSENTS.get, state), _ALL)
-        if not entry.is_exclusion and time_s <= (entry.provision.period.end or time_s)
-    }
+    rules = walk_linked_list(newest, partial(CONSENTS.get, state), _ALL)
+    return [(consent, entry) for consent, entry in rules if time_s <= (entry.provision.period.end or time_s)]
 
 
 def compare_consents(state: StateReader, chart: bytes, account: bytes, time_s: int) -> ConsentCopies:

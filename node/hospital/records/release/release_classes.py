@@ -33,6 +33,7 @@ def policy_of_class(sample: RecordReleasePolicy, registered: RecordFacts) -> Rec
         protection=sample.protection,
         related_charts=sample.related_charts,
         lapsed=sample.lapsed,
+        unended=sample.unended,
     )
 
 
@@ -44,7 +45,8 @@ def cached_release_refusal_code(
 ) -> str:
     """Return the refusal code that ``decide_alone`` gives for a policy. ``ground`` is what else it depends on."""
     charts = policy.related_charts
-    if charts.moved:  # Rules in the former chart name such records by their former ids.
+    # Rules in the former chart name moved records by their former ids. And no class knows the unended exclusions.
+    if charts.moved or policy.unended:
         return decide_alone()
     other_charts = (*charts.linked, *charts.possible)
     through_originals = frozenset(decisions.tested_part(each, other_charts) for each in policy.through_originals)

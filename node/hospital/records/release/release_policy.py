@@ -91,7 +91,7 @@ class RecordReleasePolicy:
         closed_to_others: the code of the reason why only the patient and the custodian's staff get it.
         opens_in_emergency: it is ``closed`` only by a freeze that lets break-glass access through.
         frozen_account: the account that has activated its chart, while that account's own chart is frozen.
-        lapsed: its chart's consents that have ended while block time stood still (``node.ledger.clock``).
+        lapsed, unended: the patient's rules whose periods the ledger misjudges (``release_requests``).
     """
 
     record: bytes
@@ -113,6 +113,7 @@ class RecordReleasePolicy:
     opens_in_emergency: bool = False
     frozen_account: bytes | None = None
     lapsed: frozenset[bytes] = frozenset()
+    unended: tuple[tuple[bytes, int], ...] = ()
 
     def for_permit(self, state: StateReader, permit: AccessEntry, time_ms: int) -> str:
         """Decide about a valid permit: of the patient, a delegate, a practitioner or a study."""
@@ -166,8 +167,8 @@ class RecordReleasePolicy:
         return dataclasses.replace(self, is_sensitive=True, told_tags=())
 
     def _decide(self, request: ReleaseRequest) -> str:
-        if self.lapsed:
-            request = dataclasses.replace(request, lapsed=self.lapsed)
+        if self.lapsed or self.unended:
+            request = dataclasses.replace(request, lapsed=self.lapsed, unended=self.unended)
         if self.through_originals:
             # A reader of one original may read the facts that it states.
             policies = [dataclasses.replace(self, facts=facts) for facts in self.through_originals]
@@ -215,6 +216,8 @@ def _text_for_study(policy: RecordReleasePolicy, request: ReleaseRequest) -> str
 
 def _not_permitted(policy: RecordReleasePolicy, request: ReleaseRequest) -> str:
     """The patient's consents and exclusions must permit the record with all its facts, not only the ledger's."""
+    if request.unended and all(test(policy.entry, policy.facts) for test in request.exclusion_tests(policy.facts)):
+        return DENIED
     if request.is_permitted(policy.facts):
         return RELEASED
     if policy.facts.doubtful and request.is_permitted(policy.facts.without_uncertain_links()):

@@ -2,24 +2,31 @@
 
 import pytest
 
-from caretrace.protocol.consent import Period
+from caretrace.protocol.consent import EndExclusion, Exclude, Period
 from node.hospital.people.reader_rights import ReaderRights
+from node.ledger.contracts.entries import PEOPLE
 from tests.support.hospitals import BEN, PIA, Hospitals, refusal_of
+from tests.support.provisions import provision
+from tests.support.small_ledger import Actor
 
+EVA = Actor("eva")
 MINUTE_MS = 60_000
 HOUR_S = 3600
+AHEAD_S = 48 * HOUR_S
 
 
 @pytest.fixture
 def wait(hospitals: Hospitals):
     """The ledger is two days ahead of the clocks of north and south. Return a function that lets minutes pass."""
     real_ms = hospitals.chain.time_ms
-    hospitals.chain.time_ms += 48 * HOUR_S * 1000
+    hospitals.chain.time_ms += AHEAD_S * 1000
     clocks = [node.context.clock for node in (hospitals.north, hospitals.south)]
     for clock in clocks:
         clock.machine_ms = lambda: real_ms
 
     def wait(minutes: int) -> None:
+        nonlocal real_ms
+        real_ms += minutes * MINUTE_MS
         for clock in clocks:
             clock.count(0)
             clock.count(minutes * MINUTE_MS)
@@ -57,3 +64,47 @@ async def test_a_consent_of_one_hour_ends_after_one_hour_and_a_new_one_works(hos
     assert not rights().may_read
     grant()
     assert await hospitals.south.record_fetcher.fetch_key(request())
+
+
+async def test_a_consent_that_starts_in_an_hour_does_not_start_before(hospitals: Hospitals, wait) -> None:
+    hospitals.grant(period=Period(hospitals.chain.time_s - AHEAD_S + HOUR_S, None))
+
+    assert await refusal_of(hospitals.south, hospitals.chain.request(BEN, hospitals.record)) == "consent.denied"
+    wait(61)
+    assert await hospitals.south.record_fetcher.fetch_key(hospitals.chain.request(BEN, hospitals.record))
+
+
+@pytest.fixture
+def exclusion(hospitals: Hospitals) -> bytes:
+    """Before the clocks jump, Pia excludes Ben for an hour."""
+    period = Period(None, hospitals.chain.time_s + HOUR_S)
+    denial = provision("deny", practitioners=(BEN.key,), period=period)
+    assert hospitals.chain.do("consent.exclude", Exclude(denial, emergency=False), [PIA]).code == "ok"
+    return PEOPLE.get(hospitals.chain.kept.state, PIA.key).newest_consent
+
+
+@pytest.mark.parametrize("ends_it", [False, True])
+async def test_an_exclusion_lasts_until_its_real_end_or_until_she_ends_it(hospitals, exclusion, wait, ends_it) -> None:
+    wait(59)
+    assert await refusal_of(hospitals.south, hospitals.permit()) == "consent.denied"
+
+    if ends_it:
+        assert hospitals.chain.do("consent.end_exclusion", EndExclusion(exclusion), [PIA]).code == "ok"
+    else:
+        wait(2)
+    assert await hospitals.south.record_fetcher.fetch_key(hospitals.permit())
+
+
+async def test_such_an_exclusion_also_binds_a_search_but_not_the_patient_or_others(hospitals, exclusion, wait) -> None:
+    chain, north = hospitals.chain, hospitals.north
+    chain.enrol(EVA)
+    chain.grant(PIA, provision(members=("south",), purposes=("TREAT",)))
+    policy = north.release_policies.for_request().of_record(hospitals.record, None)
+
+    def searched_by(reader: Actor) -> str:
+        rights = north.release_policies.rights_of(reader.key, PIA.key).on_ledger
+        return policy.for_search(chain.kept.state, reader.key, rights, chain.time_s)
+
+    assert (searched_by(BEN), searched_by(EVA)) == ("consent.denied", "")
+    assert await hospitals.south.record_fetcher.fetch_key(chain.request(EVA, hospitals.record))
+    assert await north.record_fetcher.fetch_key(chain.request(PIA, hospitals.record, "north"))
