@@ -6,7 +6,7 @@ travels further. ``node.hospital.people.received_notices`` says what it does at 
 * A topic is told only if its exclusion says that it may be, and never to a hospital from which she hides one by name.
 * A hospital that was told something gets an empty notice when the cause or the match ends.
 * An endless pass over all related charts finds what no event reports, such as an opt-out that expires.
-* A hospital that does not answer, also for lack of this service, is told again later.
+* A hospital that does not answer is told again later. One that lacks this service is told when it connects anew.
 """
 
 from collections.abc import Iterator, Sequence
@@ -16,11 +16,13 @@ import trio
 from msgspec.structs import replace
 from typing_extensions import override
 
-from caretrace.protocol.codec import Bytes32, Form, Uint, Value
+from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value
+from caretrace.protocol.codes import TELLS_TOPIC
 from caretrace.protocol.consent import ExclusionEnded, ExclusionSet, Provision
 from caretrace.protocol.declaring import StateReader
 from node.hospital.ehr.identity.discovery import is_hospital_of_chart, present_and_former_sponsors
 from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import PeerLacksServiceError, PeerUnreachableError
 from node.hospital.member.patient_worker import PersistentPatientWorker
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
@@ -150,7 +152,7 @@ class PersonNoticeExchange(PersistentPatientWorker):
         request = PersonNoticeRequest(chart, context.ledger.head.height, notice)
         if member == context.member:
             await in_thread(self._received.receive, chart, member, notice)
-        elif member in silent or not await PERSON_NOTICE_SERVICE.try_request(context.peers, member, request):
+        elif member in silent or not await self._send(member, request):
             silent.add(member)
             return False
         if notice == NOTHING:
@@ -158,6 +160,13 @@ class PersonNoticeExchange(PersistentPatientWorker):
         else:
             delivered[chart] = notice
         return True
+
+    async def _send(self, member: str, request: PersonNoticeRequest) -> bool:
+        """Return False if it must be sent again on this connection."""
+        try:
+            return await PERSON_NOTICE_SERVICE.request(self._context.peers, member, request)
+        except (PeerUnreachableError, DecodeError) as error:
+            return isinstance(error, PeerLacksServiceError)
 
     def _forget(self, chart: bytes, member: str) -> None:
         with self._told.transaction():
@@ -216,7 +225,10 @@ class PersonNoticeExchange(PersistentPatientWorker):
         # An exclusion under a key that was lost would seem to name no topic.
         if any({*tags.values()}.isdisjoint(each) for each in exclusions.values()):
             return None
-        topics = (topic for topic in tags.items() if any(topic[1] in each for each in exclusions.values()))
+        # An exclusion that has expired hides nothing, so nobody needs its topic.
+        rules = (each for each in label_rules(state, chart, self._context.now_s()) if TELLS_TOPIC in each.tags)
+        named = {tag for rule in rules for tag in rule.tags}
+        topics = (topic for topic in tags.items() if topic[1] in named)
         return PersonNotice(exclusions=tuple(exclusions), topics=tuple(topics))
 
     @PERSON_NOTICE_SERVICE.handler

@@ -3,10 +3,12 @@
 import pytest
 
 from caretrace.keys.did import encode_did
-from caretrace.protocol.codes import placeholder
-from caretrace.protocol.consent import Exclude, Provision
+from caretrace.protocol.codes import labels_meant, placeholder
+from caretrace.protocol.consent import Exclude, Period, Provision
 from node.hospital.ehr.identity import discovery, matched_charts
 from node.hospital.records.labels.rules import LabelPlaceholderResolver
+from node.ledger.network.peers import NO_SUCH_SERVICE, PeerRequestRefusedError
+from node.runtime.wiring import _Peers
 from node.settings.config import EhrSettings
 from tests.support.patience import PATIENCE_S
 from tests.support.two_ehrs import DIAGNOSIS, HIV, WORKLIST, Site, in_region
@@ -118,6 +120,28 @@ async def test_a_hospital_that_was_down_learns_of_the_opt_out_also_after_the_sen
 
 
 @in_region
+async def test_a_node_without_the_service_leaves_no_waiting_work_and_is_told_after_its_upgrade(north, south):
+    class OlderNode:
+        async def request(self, *_request):
+            raise PeerRequestRefusedError(NO_SUCH_SERVICE)
+
+    async def refuse(peer, request):
+        return await _Peers(OlderNode()).request(peer, "identity.person", request, 1)
+
+    await match(north, south)
+    handlers = south.node.peer_handlers() | {"identity.person": refuse}
+    south.node.peer_handlers = lambda: handlers
+    await opt_out(north, "101")
+    assert (north.node.ehr.notices.pending, "opted_out_elsewhere" in await card(south, "901")) == ({}, False)
+
+    south.start()
+    north.node.ehr.notices.on_connected("south")
+    await north.region.settle()
+
+    assert "opted_out_elsewhere" in await card(south, "901")
+
+
+@in_region
 async def test_a_protection_is_the_hospitals_own_and_does_not_travel(north, south):
     await match(north, south)
     assert await north.send("A08", north.pid("101"), f"PD1{'|' * 12}Y") == "AA"
@@ -155,7 +179,7 @@ async def test_a_death_stops_only_claims_and_is_one_task_for_the_desk(north, sou
 
 async def hide(north, who, label, **actors):
     key = await north.node.label_keys.get_or_create(who.key)
-    draft = Provision(effect="deny", tags=(placeholder(label),), **actors)
+    draft = Provision(effect="deny", tags=tuple(map(placeholder, labels_meant(label, "deny"))), **actors)
     rule = LabelPlaceholderResolver(north.node.context.state, who.key, key, ()).write(draft, is_exclusion=True)
     assert north.region.chain.do("consent.exclude", Exclude(rule, True), [who], "north").code == "ok"
 
@@ -182,6 +206,28 @@ async def test_a_verified_chart_hides_only_her_topic(north, south, label, left):
     await hide(north, await with_diagnoses_at_south(north, south), label)
 
     assert await diagnoses(south) == left
+
+
+@in_region
+async def test_a_general_label_may_be_her_topic(north, south):
+    south.put_fact("901", "Therapy", DIAGNOSIS, meta={"security": [HIV["security"][0] | {"code": "BH"}]})
+    await hide(north, await with_diagnoses_at_south(north, south), "SUD")
+
+    assert await diagnoses(south) == ["Infection", "Mania"]
+
+
+@in_region
+async def test_an_expired_exclusion_does_not_tell_its_topic_to_the_hospital_that_it_named(north, south):
+    ada = await with_diagnoses_at_south(north, south)
+    context = north.node.context
+    await hide(north, ada, "HIV", members=("south",), period=Period(None, context.now_s() + 3600))
+    await hide(north, ada, "PSY")
+    assert "south" not in north.node.ehr.notices._notices(ada.key)
+
+    north.region.chain.time_ms += 7_200_000
+
+    told = dict(north.node.ehr.notices._notices(ada.key)["south"].topics)
+    assert told.keys() == {*labels_meant("PSY", "deny")}
 
 
 @in_region
