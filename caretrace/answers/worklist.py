@@ -53,7 +53,7 @@ class WorklistTask(Struct, kw_only=True):
     One chart's list also has what the decision ``end`` ends: a ``death`` that a ``source`` has stated under the MRN of
     ``first``, and a ``merged_opt_out`` or ``merged_protection`` under that MRN, which closes the chart too.
     The hospital ``source`` of a matched chart has reported ``opted_out_elsewhere`` or ``died_elsewhere``. The death is
-    also on the hospital's list, until ``done`` notes it.
+    also on the hospital's list, until ``done`` notes it. For ``many_deaths``, that notes all of one ``source``.
     """
 
     task: str

@@ -62,6 +62,8 @@ _QUESTIONS = {
     "death": "A death was reported under this MRN. If that is wrong, end it, and have it corrected at its source.",
     "died_elsewhere": "The hospital of a matched chart reports a death, so nobody can claim this chart. "
     "Have it recorded in your EHR. --done notes it, and --end says that the patient is alive.",
+    "many_deaths": "The hospital below has reported many deaths, each as a task. --done notes them all. "
+    "Nobody can claim these charts either way.",
     "opted_out_elsewhere": "The patient has opted out at the hospital of a matched chart, so other hospitals' "
     "treatments do not open this one. End that only if she agrees to sharing.",
     "merged_opt_out": "The opt-out under this merged MRN closes the chart. End it only if the merge is right.",
@@ -157,7 +159,7 @@ def _format_task(task: WorklistTask, chart: str, all_tasks: list[WorklistTask]) 
         lines.append(format_table(["", "FIRST", "SECOND"], rows, ""))
     elif task.first.number:
         lines.append(format_table([each.upper() for each in _TRAITS], [_column_of(task.first)], ""))
-    else:
+    elif task.first.patient:
         lines.append(f"patient: {task.first.patient}")
     if task.second and task.outdated:
         lines.append(f"linked with: a chart at {printable(task.second.member)}")

@@ -18,11 +18,10 @@ new details, and ``different`` keeps Ann's. If her stored name changes first, th
 """
 
 import logging
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import islice
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -68,6 +67,7 @@ from node.ledger.views.guardian_grants import find_ending_guardian_grants
 from node.ledger.views.rendering import format_time_ms
 
 TASKS_SHOWN = 100
+_MANY_DEATHS = 20
 # docs/operating/patient-identity.md explains each kind and its decisions. A new kind also needs its texts in
 # ``cli/commands/patient/worklist.py`` and ``node/web/words/desk_*.js``. One chart's list has further kinds.
 _URGENCY = (
@@ -81,6 +81,7 @@ _URGENCY = (
     "match",
     "duplicate",
     "merge",
+    "many_deaths",
     "died_elsewhere",
     "silent_stay",
     "unclear_opt_out",
@@ -459,11 +460,25 @@ class IdentityReviewWorklist:
         await in_thread(self._store.end_death, mrn, source)
 
     def _unseen_death_tasks(self) -> Iterator[_Task]:
-        for received in self._store.deaths.received.unseen_deaths():
+        """Note the deaths that are recorded here too, or each later list would check them all again."""
+        deaths = self._store.deaths
+        recorded = []
+        waiting = defaultdict[str, list[ReceivedNotice]](list)
+        for received in deaths.received.unseen_deaths():
+            charts = [*filter(self._store.mrns_of, self._index.relations.relations(received.chart).matched)]
+            tasks = (task for chart in charts for task in self._received_tasks(chart) if task.source == received.member)
             # Of several charts that are merged here, one is enough.
-            matches = self._index.relations.relations(received.chart).matched
-            tasks = (task for chart in matches if self._store.mrns_of(chart) for task in self._received_tasks(chart))
-            yield from islice((task for task in tasks if "done" in task.actions), 1)
+            if task := next((task for task in tasks if "done" in task.actions), None):
+                waiting[received.member].append(received)
+                yield task
+            elif any(deaths.death_of(chart) is not None for chart in charts):
+                recorded.append(received)
+        if recorded:
+            deaths.received.note_deaths(recorded)
+        for member, notices in waiting.items():
+            if len(notices) >= _MANY_DEATHS:
+                note = partial(in_thread, deaths.received.note_deaths, notices)
+                yield _Task(kind="many_deaths", first=mpi.MpiEntry(mrn=""), source=member, actions={"done": note})
 
     def _received_tasks(self, chart: bytes) -> Iterator[_Task]:
         """Name what the hospitals of a chart's matches have reported. A death that is recorded here needs no task."""

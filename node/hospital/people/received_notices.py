@@ -12,7 +12,7 @@ A match may be wrong, so a notice does less than the fact does at its own hospit
 All methods block on the disk.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Annotated
 
@@ -101,6 +101,12 @@ class ReceivedNoticeStore:
         with self._rows.transaction():
             if row := self._rows.get(shown.chart):
                 self._rows.put(shown.chart, [decided if each == shown else each for each in row])
+
+    def note_deaths(self, shown: Iterable[ReceivedNotice]) -> None:
+        """Store that these deaths need no task any more."""
+        with self._rows.transaction():
+            for each in shown:
+                self.change(each, replace(each, is_death_seen=True))
 
     def about(self, person: Person) -> list[ReceivedNotice]:
         """Return the other hospitals' notices about a person. A predecessor's facts are this hospital's own."""

@@ -49,6 +49,8 @@ export default {
   'worklist.sure.different': 'Sind {first} und {second} verschiedene Personen?',
   'worklist.kind.death': 'Unter dieser Nummer wurde ein Todesfall gemeldet. Ist das falsch, lassen Sie es auch an der Quelle berichtigen.',
   'worklist.kind.died_elsewhere': 'Das Krankenhaus einer verknüpften Akte meldet einen Todesfall. Daher kann niemand diese Akte übernehmen. Lassen Sie ihn im KIS vermerken.',
+  'worklist.kind.many_deaths': 'Dieses Krankenhaus hat viele Todesfälle gemeldet, jeden als Aufgabe. Sie können sie gemeinsam schließen. Diese Akten kann auch danach niemand übernehmen.',
+  'worklist.decision.done.many_deaths': 'Alle schließen',
   'worklist.decision.end.died_elsewhere': 'Die Person lebt',
   'worklist.sure.end.died_elsewhere': 'Haben Sie sich vergewissert, dass {first} lebt?',
   'worklist.kind.opted_out_elsewhere': 'Die Person hat beim Krankenhaus einer verknüpften Akte widersprochen. Andere Krankenhäuser lesen diese Akte daher nur mit Einwilligung oder im Notfall.',

@@ -49,6 +49,8 @@ export default {
   'worklist.sure.different': 'Are {first} and {second} different people?',
   'worklist.kind.death': 'A death was reported under this MRN. If that is wrong, have it corrected at its source too.',
   'worklist.kind.died_elsewhere': 'The hospital of a linked chart reports a death, so nobody can take over this chart. Have it recorded in your EHR.',
+  'worklist.kind.many_deaths': 'This hospital has reported many deaths, each as a task. You can close them together. Nobody can take over these charts either way.',
+  'worklist.decision.done.many_deaths': 'Close them all',
   'worklist.decision.end.died_elsewhere': 'The patient is alive',
   'worklist.sure.end.died_elsewhere': 'Have you made sure that {first} is alive?',
   'worklist.kind.opted_out_elsewhere': 'The patient has opted out at the hospital of a linked chart. So other hospitals need a consent or an emergency to read this one.',

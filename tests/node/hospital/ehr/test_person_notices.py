@@ -5,6 +5,7 @@ import pytest
 from caretrace.keys.did import encode_did
 from caretrace.protocol.codes import labels_meant, placeholder
 from caretrace.protocol.consent import Exclude, Period, Provision
+from node.hospital.ehr import worklist
 from node.hospital.ehr.identity import discovery, matched_charts
 from node.hospital.records.labels.rules import LabelPlaceholderResolver
 from node.ledger.network.peers import NO_SUCH_SERVICE, PeerRequestRefusedError
@@ -175,6 +176,33 @@ async def test_a_death_stops_only_claims_and_is_one_task_for_the_desk(north, sou
     else:
         await decide(south, "901", "died_elsewhere", "end")
     assert not stops_claim(south, "901")
+
+
+@in_region
+async def test_one_decision_notes_all_deaths_that_a_hospital_has_reported(north, south):
+    await match(north, south)
+    await north.admit("102", "Tom Lind", "1950-03-04", national="Y456")
+    await south.admit("902", "Tom Lind", "1950-03-04", national="Y456")
+    await north.region.settle()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(worklist, "_MANY_DEATHS", 2)
+        await report_death(north, "101")
+        assert [task["kind"] for task in await south.tasks()] == ["died_elsewhere"]
+        await report_death(north, "102")
+        assert len(await south.tasks()) == 3
+
+        await south.decide("many_deaths", "done")
+
+    assert (await south.tasks(), stops_claim(south, "901"), stops_claim(south, "902")) == ([], True, True)
+
+
+@in_region
+async def test_a_death_that_both_hospitals_have_recorded_is_not_checked_for_each_worklist(north, south):
+    await match(north, south)
+    await report_death(north, "101")
+    await report_death(south, "901")
+
+    assert (await south.tasks(), [*south.node.deaths.received.unseen_deaths()]) == ([], [])
 
 
 async def hide(north, who, label, **actors):
