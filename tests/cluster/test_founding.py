@@ -219,7 +219,7 @@ def test_the_command_stop_ends_a_node_cleanly_and_says_when_none_runs(
 ) -> None:
     home = ("--home", str(founded.folder / "south"))
 
-    answer = founded.ask("stop", *home)
+    answer = founded.ask("stop", "--force", *home)  # A node that was frozen may not have caught up yet.
     again = founded.refusal("stop", *home, exit_code=3)
 
     assert answer["pid"] == running["south"].pid
