@@ -407,6 +407,15 @@ def test_an_older_export_adds_only_what_no_later_one_has_decided(
     assert "skipped, because this export is older" in exported.output
 
 
+@pytest.mark.parametrize(("day", "is_withdrawn"), [(1, False), (3, True)], ids=["older", "later"])
+def test_only_a_later_export_deletes_a_resource(network, exported, day, is_withdrawn):
+    exported(2, PIA, warfarin("active"))
+
+    exported(day, deletion("MedicationRequest/m1"), request=CHANGES)
+
+    assert standings(network, exported.did) == [("medication", is_withdrawn)]
+
+
 def test_an_older_export_ends_no_protection_and_a_later_one_does(network, exported):
     def labelled(code):
         return PIA | {"meta": {"security": [{"code": code}]}}

@@ -67,6 +67,11 @@ class ExportTimeStore:
 
         return {name for name in names if 0 < time_ms < newest_ms(name)}
 
+    def is_restored(self, patients: Iterable[str], name: str, deleted_ms: int) -> bool:
+        """Tell whether an export has stated a resource of one of some patients after its deletion."""
+        known = filter(None, map(self._times.get, patients))
+        return any(0 < deleted_ms < each.stated.get(name, 0) for each in known)
+
     def record(self, patient: str, names: Collection[str], time_ms: int, whole_kinds: Collection[str] = ()) -> None:
         """Store that an export has stated some resources, and that it has all of some types."""
         with self._times.transaction():

@@ -179,6 +179,7 @@ class BulkImporter:
         """Withdraw the records of deleted resources, and return how many were current.
 
         ``system`` names imports or a service client whose records came from the same EHR.
+        A resource stays if an export later than ``time_ms`` has stated it.
 
         Raises:
             IngestError, LabelKeyUnavailableError, VaultError: try again later.
@@ -189,7 +190,9 @@ class BulkImporter:
         for name in names:
             for server, sender in (*origins, *([("", system)] if system else ())):
                 for patient, record in await self._ingester.find(name, server, sender):
-                    count += await self._synchroniser.apply_deletion(patient, name, record)
+                    ids = await self.inventories.patients_in(patient)
+                    if not await in_thread(self._times.is_restored, ids, name, time_ms):
+                        count += await self._synchroniser.apply_deletion(patient, name, record)
         return count
 
     def id_in_access_log(self, patient: str) -> str:

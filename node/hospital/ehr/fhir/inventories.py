@@ -124,6 +124,10 @@ class BulkExportReconciler:
             for name, kind in kinds
         }
 
+    async def patients_in(self, chart: bytes) -> list[str]:
+        """Return the EHR's patients whose resources a chart has, as ``Patient/id``."""
+        return [f"Patient/{each}" for each in (await self._progress.copies(chart)).patients]
+
     async def report(self, export: ExportReport) -> None:
         """Store the failures of an export. Drop the earlier ones whose types, patients and period it covers."""
         await self._mark_imported()
