@@ -22,7 +22,7 @@ _CAUSES = {
     "in_doubt": "{member} withholds {what} that may be private or another patient's; ask the patient or that hospital",
     "converted": "{member} has {what} in C-CDA documents or HL7 v2 messages, which this study does not get",
     "lost": "{member} has lost {what}, or they are damaged; ask that hospital",
-    "reload": "earlier {what} of {member} may have become readable since; search again without _lastUpdated or _since",
+    "reload": "earlier {what} of {member} may be readable or erased now; search again without _lastUpdated or _since",
     "left": "{member} has left the network, and no other hospital has these {what}",
 }
 _UNKNOWN = "{member} has not given all {what}; ask that hospital"

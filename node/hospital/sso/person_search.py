@@ -5,7 +5,8 @@
 a treatment or an emergency.
 
 A *poll* asks only for what has changed since a time, its *bound*. It would never get older records that have become
-readable since. The gap ``reload`` tells its client to search once without the bound.
+readable since, nor learn of an erasure, which leaves no stub. The gap ``reload`` tells its client to search once
+without the bound.
 """
 
 from collections.abc import Sequence
@@ -29,6 +30,7 @@ from node.hospital.sso.schemas import CandidateRequest, Candidates, FailureKind,
 from node.hospital.sso.search_candidates import list_search_candidates
 from node.hospital.sso.users import LoggedInPerson
 from node.ledger.contracts.people import LINKS
+from node.ledger.contracts.record_state import load_holders, require_record
 from node.ledger.contracts.signers import is_unclaimed_patient
 from node.ledger.views.access import PractitionerChartRights
 from node.ledger.views.rendering import format_time_ms
@@ -95,7 +97,7 @@ async def _join_charts(
 async def _find_reload_gaps(
     services: NodeServices, user: LoggedInPerson, request: CandidateRequest, named: bytes, charts: Sequence[bytes]
 ) -> list[RecordGap]:
-    """Tell a poll of older readable records in each chart that was added after its bound, or got a further ground.
+    """Tell a poll of erasures, and of older readable records in a chart that is new to it or has a further ground.
 
     The end of an exclusion does not count, because the gap would reveal that there was one.
     """
@@ -110,13 +112,24 @@ async def _find_reload_gaps(
     gaps = list[RecordGap]()
     for chart in charts:
         rights = PractitionerChartRights(state, user.did, user.person, chart, now_ms)
-        if 0 < bound_ms <= max(added_ms[chart], rights.newest_ground_ms):
+        needs_reload = bound_ms > 0 and await in_thread(_has_erased, services, rights, chart, bound_ms, reads_only=True)
+        if not needs_reload and 0 < bound_ms <= max(added_ms[chart], rights.newest_ground_ms):
             before_bound = ((ADDED, f"lt{format_time_ms(bound_ms)}"),)
             for_older = CandidateRequest(patient=encode_did(chart), kind=request.kind, dates=before_bound, limit=1)
             (older,) = await list_search_candidates(services, user, [for_older])
-            if older.sorted:
-                gaps.append(RecordGap(member=sponsor_of_chart(state, chart), cause="reload", types=[]))
+            needs_reload = bool(older.sorted)
+        if needs_reload:
+            gaps.append(RecordGap(member=sponsor_of_chart(state, chart), cause="reload", types=[]))
     return gaps
+
+
+def _has_erased(services: NodeServices, rights: PractitionerChartRights, chart: bytes, since_ms: int) -> bool:
+    """Tell whether a patient has lately erased a record that a reader's rights cover, of any type. This blocks."""
+    state = services.context.state
+    groups = services.record_search.index.groups_of(chart)
+    erased = (record for key, group in groups.items() if key.is_erased for record in group)
+    times = ((each, load_holders(state, each, require_record(state, each)).requested_ms) for each in erased)
+    return any(rights.covers(record) for record, erased_ms in times if since_ms <= (erased_ms or 0))
 
 
 async def _refuse_blocked_reader(

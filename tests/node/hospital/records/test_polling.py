@@ -9,6 +9,7 @@ from node.ledger.views.rendering import format_time_ms
 from tests.support.clinical_files import hl7_message
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA
+from tests.support.twin_results import message
 
 LETTERS = "DocumentReference"
 
@@ -68,6 +69,23 @@ async def test_a_poll_says_to_reload_after_a_further_consent_but_not_after_an_ex
 
     assert "source.reload" in await gaps_since(since)
     assert "source.reload" not in await gaps_since(from_now(town))
+
+
+@pytest.mark.parametrize("is_excluded", [False, True])
+async def test_a_poll_says_to_reload_after_an_erasure_unless_the_reader_is_excluded_from_the_record(town, is_excluded):
+    async def must_reload(since):
+        return "source.reload" in str((await town.resources("Observation", filters={"_lastUpdated": f"ge{since}"}))[1])
+
+    await town.ingest(message())
+    result = await town.record_of("Observation", "K 6.1")
+    if is_excluded:
+        town.exclude(records=(result,))
+    since = from_now(town)
+    assert not await must_reload(since)
+
+    await town.erase(result)
+
+    assert (await must_reload(since), await must_reload(from_now(town))) == (not is_excluded, False)
 
 
 def test_a_chart_counts_as_added_when_a_search_first_covers_it_or_nothing_is_known_before_a_poll():
