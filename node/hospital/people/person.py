@@ -34,6 +34,7 @@ class RelatedCharts(NamedTuple):
     ``unanswered`` are the hospitals that may know of more. ``moved`` is as in ``StoredChartRelations``.
     ``still_asking`` are the hospitals of its matches that wait for such an answer. That concerns only their own staff.
     ``has_lost_charts``: a restore has lost the MRN of a chart with exclusions, which may be this person's.
+    ``merged`` are those of ``linked`` and ``possible`` that this hospital has merged with the chart.
     """
 
     linked: tuple[bytes, ...] = ()
@@ -42,6 +43,7 @@ class RelatedCharts(NamedTuple):
     moved: tuple[tuple[bytes, bytes], ...] = ()
     still_asking: frozenset[str] = frozenset()
     has_lost_charts: bool = False
+    merged: tuple[bytes, ...] = ()
 
     def is_still_asking(self, state: StateReader, member: str) -> bool:
         """Tell whether a reader's hospital may yet find a chart with a private topic."""
@@ -100,16 +102,18 @@ def _read_person(store: ChartRelationStore, state: StateReader, chart: bytes) ->
     activated = [each for each in same if is_activated_by(state, each, chart)]
     duplicates = (duplicate for each in activated for duplicate in _with_duplicates(store, each))
     auditable = verified | dict.fromkeys(each for each in duplicates if own.grade_of(each) != "distinct")
+    merged = tuple(filter(store.has_mrn, same))
+    related = _restricting_charts(store, state, chart, linked)
     return Person(
         chart=chart,
         same=same,
-        merged=tuple(filter(store.has_mrn, same)),
+        merged=merged,
         verified=tuple(each for each in same if each in verified),
         linked=linked,
         possible=tuple(possible),
         emptied_with=tuple(each.chart for each in links if each.is_emptied_duplicate),
         auditable=tuple(each for each in auditable if is_unclaimed_patient(state, each)),
-        restricting=_restricting_charts(store, state, chart, linked),
+        restricting=related._replace(merged=tuple(each for each in merged if each in (*linked, *related.possible))),
     )
 
 

@@ -382,8 +382,9 @@ def _after_protection(policy: RecordReleasePolicy, request: ReleaseRequest) -> R
 def _decide_in_related_charts(policy: RecordReleasePolicy, state: StateReader, is_excluded: ExclusionTest) -> str:
     """Decide as if the record were in each of the person's other charts. Only a certain exclusion is silent."""
     related = policy.related_charts
-    # Labels and links belong to one chart, and mean nothing in another.
-    facts = replace(policy.facts, labels=(), suspected=(), marks=(), together=_former_ids(policy, state))
+    # Labels belong to one chart, and mean nothing in another. A link may lead to a twin in a merged chart.
+    together = (*policy.facts.together, *_former_ids(policy, state))
+    facts = replace(policy.facts, labels=(), suspected=(), marks=(), together=together)
 
     def is_excluded_in(charts: Iterable[bytes], facts: RecordFacts) -> bool:
         return any(is_excluded(replace(policy.entry, patient=chart, tags=()), facts) for chart in charts)
