@@ -8,8 +8,10 @@ from caretrace.protocol.transaction import Transaction
 from node.ledger.execution.includable import TransactionRejection
 from node.runtime.replica import ReplicaComponents
 from tests.simulation.whole.chain_checks import Checks
+from tests.simulation.whole.fault_plan import WRONG_MS
 from tests.simulation.whole.member import Member, NodeGoneError
 from tests.simulation.whole.world import World
+from tests.support.chain import START_MS
 
 PATIENCE_S = 3.0
 LOOK_EVERY_S = 0.2
@@ -51,11 +53,21 @@ class Client:
 
     async def _hand_in(self, member: Member, batch: list[Transaction]) -> None:
         envelopes = [transaction.envelope for transaction in batch]
-        answers = await member.ask(lambda replica: replica.intake.submit(envelopes))
+        allowed = {"mempool.full", "tx.replayed"}
+
+        async def submit(replica: ReplicaComponents) -> Sequence[bytes | TransactionRejection]:
+            before_ms = replica.clock.now_ms()
+            answers = await replica.intake.submit(envelopes)
+            # Its clock is right again, and it has no block yet from the clocks that were ahead.
+            if min(before_ms, replica.clock.now_ms()) < START_MS - WRONG_MS // 2:
+                allowed.add("tx.too_far_future")
+            return answers
+
+        answers = await member.ask(submit)
         codes = sorted(answer.code for answer in answers if isinstance(answer, TransactionRejection))
         self._world.note(member.name, f"is handed {len(batch)}{' and refuses ' if codes else ''}{' '.join(codes)}")
         # Full is a pool for now only; and what is committed already is found by looking.
-        self._checks.demand({*codes} <= {"mempool.full", "tx.replayed"}, f"{member.name} refuses good calls: {codes}")
+        self._checks.demand({*codes} <= allowed, f"{member.name} refuses good calls: {codes}")
         self._world.seen["pools full"] += "mempool.full" in codes
 
 
