@@ -20,7 +20,12 @@ from caretrace.protocol.emergency import OutageNoted, ReportEmergency, ReportRea
 from caretrace.protocol.outage import Statement, request_in
 from caretrace.protocol.signatures import SignatureError
 from caretrace.protocol.transaction import Transaction, derived_id
-from node.ledger.contracts.access import consent_parties_of_batch, require_same_patient_and_custodian
+from node.ledger.contracts.access import (
+    DenialCountEntry,
+    consent_parties_of_batch,
+    load_denial_count,
+    require_same_patient_and_custodian,
+)
 from node.ledger.contracts.disclosure import disclose_records
 from node.ledger.contracts.emergency import CASES, EmergencyEntry, open_emergency, store_emergency
 from node.ledger.contracts.entries import MEMBER_KEYS, Practitioner, StateEntry
@@ -37,6 +42,11 @@ class OutageEntry(StateEntry, frozen=True):
 
 OUTAGES = Table(Key("outage").by_id("case"), OutageEntry, "What the statements about an emergency add to its review")
 REPORTED = Table(Key("reported").by_id("request"), bool, "That a request of an outage is reported", default=False)
+REPORT_COUNTS = Table(
+    Key("report-count").by_name("member"),
+    DenialCountEntry,
+    "How many emergencies of an outage, and reads that would be refused, a member has reported",
+)
 
 
 def execute_request(context: ExecutionContext, state: StateReader, request: Transaction) -> StateChanges:
@@ -87,7 +97,7 @@ def report_emergency(context: ExecutionContext, state: StateReader) -> StateChan
         reviewed_ms=None,
     )
     changes = store_emergency(emergency_id, entry, patient.member, context.version, state)
-    return _with_note(changes, state, request, emergency_id, would_refuse)
+    return _with_note(_counted(changes, context, state), state, request, emergency_id, would_refuse)
 
 
 def _consent_parties(transaction: Transaction, state: StateReader, time_ms: int) -> ConsentParties | None:
@@ -124,7 +134,8 @@ def report_read(context: ExecutionContext, state: StateReader) -> StateChanges:
         records=arguments.records,
         grounds=(DisclosureGround(None, min(claimed_ms, context.time_ms - 1), tuple(range(len(arguments.records)))),),
     )
-    return _with_note(StateChanges({}, (event,)), state, request, emergency_id, would_refuse)
+    changes = _counted(StateChanges({}, (event,)), context, state) if would_refuse else StateChanges({}, (event,))
+    return _with_note(changes, state, request, emergency_id, would_refuse)
 
 
 def require_cited_emergency(state: StateReader, request: Transaction, height: int) -> tuple[bytes, EmergencyEntry]:
@@ -172,6 +183,16 @@ def _try_request(context: ExecutionContext, state: StateReader, request: Transac
     except ContractError as error:
         return state, error.code
     return after, ""
+
+
+def _counted(changes: StateChanges, context: ExecutionContext, state: StateReader) -> StateChanges:
+    """Attack: a member invents outages, and floods trails and reviews. An honest one reports the rest later."""
+    window = context.time_s // context.parameters.denials_window_s
+    count = load_denial_count(state, REPORT_COUNTS.key(context.payer), window)
+    if count >= context.parameters.denials_per_member_max:
+        raise ContractError("outage.too_many", "payer")
+    writes = REPORT_COUNTS.put(DenialCountEntry(window, count + 1), context.payer)
+    return StateChanges(changes.writes | writes, changes.events)
 
 
 def _with_note(

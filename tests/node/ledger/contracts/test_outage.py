@@ -169,6 +169,22 @@ def test_past_emergencies_count_towards_no_limit_of_reviews() -> None:
     assert OPEN_CASE_COUNTS.get(world.ledger.state, "south") == 1
 
 
+def test_a_member_that_invents_outages_floods_no_trail_and_delays_no_other_member() -> None:
+    world = Outage(Parameters(denials_per_member_max=2, denials_per_pair_max=2))
+    case = world.past_case()
+    permitted = [world.report(world.reading(case)).code for _ in range(3)]
+    revoke_ben(world)
+    requests = [world.reading(case), world.reading(case), world.opening(), world.opening()]
+    before = world.entries()
+
+    assert permitted == ["ok"] * 3
+    assert [world.report(each).code for each in requests] == ["ok", *["outage.too_many"] * 3]
+    assert world.entries() == before + 1
+    assert world.report(requests[3], "east").code == "ok"
+    world.wait(world.genesis.parameters.denials_window_s)
+    assert [world.report(each).code for each in requests[1:3]] == ["ok", "ok"]
+
+
 def test_without_a_quorum_only_a_verdict_against_the_clinician_requires_a_second_signer() -> None:
     world = Outage(Parameters(open_cases_per_member_max=1))
     world.review(world.open_case(), "unjustified")
