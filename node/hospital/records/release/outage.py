@@ -49,7 +49,7 @@ from node.ledger.contracts.entries import MEMBER_NAMES
 from node.ledger.contracts.outage import REPORTED, execute_request, require_cited_emergency
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.rule import ContractError, ExecutionContext, StateChanges
-from node.ledger.contracts.signers import active_members_or_successors
+from node.ledger.contracts.signers import active_members_or_successors, load_key_owner
 from node.ledger.views.disclosure import Disclosure
 
 log = logging.getLogger("caretrace.custody")
@@ -162,6 +162,9 @@ class OutageLog(SingleJobWorker):
             raise ReleaseRefusedError("request.invalid", "without a quorum, only emergencies are served")
         if request.body.not_after_s > self._context.now_s() + FRESH_S:
             raise _refusal("tx.too_far_future")
+        # A pending change of keys may never commit, and the request could then never be reported.
+        if load_key_owner(state, request.body.signers[0]) is None:
+            raise _refusal("identity.unknown")
         if REPORTED.get(state, request.id) or (is_read and request.id in self.owed):
             raise _refusal("tx.replayed")
         return request

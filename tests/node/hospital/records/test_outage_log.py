@@ -8,6 +8,7 @@ import trio
 from caretrace.protocol.access import DiscloseRecords, RecordsDisclosed
 from caretrace.protocol.emergency import OpenEmergencyByLogin, SealedWords
 from caretrace.protocol.outage import encode_request
+from caretrace.protocol.people import RotateKey
 from caretrace.protocol.transaction import encode_envelope, sign_body
 from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.records.ingest.uploads import RecordMetadata
@@ -39,9 +40,12 @@ class Outage:
         about = RecordMetadata(patient=PIA.key, categories=("allergy",), days=(2026_11_03, 2026_11_03))
         self.record = (await self.north.uploads.upload(content_of(b"penicillin"), about)).record
         self.chain.is_in_outage = True
+        self.case = await self.open(BEN)
+
+    async def open(self, who: Actor) -> bytes:
         payload = OpenEmergencyByLogin(PIA.key, "OVRER", (), (SealedWords(bytes(32), bytes(560)),), None)
-        body = encode_request(self.chain.genesis.chain_id, bytes(16), self.chain.time_s, "south", [BEN.key], payload)
-        self.case = await self.south.outage_log.open_emergency(encode_envelope(body, [sign_body(body, BEN.seed)]))
+        body = encode_request(self.chain.genesis.chain_id, bytes(16), self.chain.time_s, "south", [who.key], payload)
+        return await self.south.outage_log.open_emergency(encode_envelope(body, [sign_body(body, who.seed)]))
 
     def request(self, who: Actor = BEN, member: str = "south", *, age_s: int = 0, **other) -> DisclosureRequest:
         payload = DiscloseRecords((self.record,), "north", **{"purpose": "ETREAT", "case": self.case} | other)
@@ -98,6 +102,16 @@ async def test_only_a_fresh_request_in_an_emergency_is_served(world: Outage, cha
 
 async def test_a_patient_who_cites_an_emergency_gets_no_key_that_could_never_be_reported(world: Outage) -> None:
     assert await world.refusal(world.request(PIA, "north"), world.north) == "case.not_found"
+
+
+async def test_a_key_that_only_a_pending_transaction_names_opens_no_emergency(world: Outage) -> None:
+    anew = Actor("ben, anew")
+    world.chain.held.append(world.chain.sign("identity.rotate_key", RotateKey(anew.sealing_key), [BEN, anew], "south"))
+
+    with pytest.raises(ReleaseRefusedError) as refused:
+        await world.open(anew)
+
+    assert refused.value.code == "identity.unknown"
 
 
 async def test_a_request_releases_its_keys_once(world: Outage) -> None:
