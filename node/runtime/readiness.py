@@ -290,7 +290,7 @@ class NodeReadiness:
         if not self.why_no_quorum() and replica.driver.stalled_s <= STALLED_S_MAX:
             return False
         # A backup's ledger may lack restrictions that this hospital has known. Any running member has them.
-        if self._is_just_restored and not self._node.has_reached_others.is_set() and len(self.reached()) == 1:
+        if self._is_just_restored and not self._node.has_reached_one.is_set():
             return False
         is_level = replica.state_fetch.progress is None and not replica.catch_up.blocks_behind
         return is_level and not (self.why_shut_out() or self._node.why_out_of_service())

@@ -114,14 +114,19 @@ class QuorumHeightCheck:
         self._changed = trio.Event()
 
 
-async def wait_for_quorum_height(chain: Blockchain, network: PeerMessaging) -> None:
-    """After a start, return once this node has every block that a quorum, including itself, had when it asked."""
+async def wait_for_quorum_height(chain: Blockchain, network: PeerMessaging, on_one: Callable[[], None]) -> None:
+    """After a start, return once this node has every block that a quorum, including itself, had when it asked.
+
+    While it waits, it calls ``on_one`` if it has those of at least one other validator.
+    """
     responses = dict[str, BlocksResponse]()
 
     def reached() -> int:
         return sum(response.head_height <= chain.head.height for response in responses.values())
 
     while reached() < chain.ledger.validators.quorum - 1:
+        if reached():
+            on_one()
         async with trio.open_nursery() as nursery:
             for validator in _connected_validators(chain, network) - responses.keys():
                 nursery.start_soon(
