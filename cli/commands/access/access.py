@@ -24,6 +24,7 @@ from caretrace.keys.did import encode_did
 from caretrace.operations.access import ACCESSES, LOGIN_PROOF, PERMIT, AccessesQuestion, OnePermit
 from caretrace.operations.emergency import EMERGENCY, OneEmergency
 from caretrace.protocol.ids import IdKind
+from caretrace.protocol.outage import Statement, request_in
 from cli.command import CommandGroup, CommandResult
 from cli.layout import (
     format_field_name,
@@ -242,6 +243,8 @@ def show_sso_login_of_access(session: Session, thing: str) -> CommandResult:
         session, require_creating_transaction_id(known.transaction or None, found), time.monotonic()
     )
     transaction = committed.proven.transaction
+    if isinstance(transaction.arguments, Statement):
+        transaction = request_in(transaction.arguments, transaction.body.chain_id)
     on_the_ledger: bytes | None = getattr(transaction.arguments, "login", None)
     if on_the_ledger is None:
         raise CareTraceError(
