@@ -140,7 +140,7 @@ class TrailPage(Struct, kw_only=True):
     """A page of a trail, the oldest entry first. ``next`` is ``after`` of the next page.
 
     ``height`` and ``time`` are those of the newest block, by which permits and emergencies expire. ``withheld``: a
-    delegate gets only some entries.
+    delegate gets only some entries. ``owed_entries``: the node has yet to report so many of an outage, of any patient.
     """
 
     entries: list[TrailLine]
@@ -149,3 +149,4 @@ class TrailPage(Struct, kw_only=True):
     time: Time
     withheld: Omittable[bool] = UNSET
     lost_periods: Omittable[list[LostPeriod]] = UNSET
+    owed_entries: Omittable[int] = UNSET

@@ -16,12 +16,14 @@ const WITH_OLD_ENTRIES = ['seen', 'log', 'breach', 'request'];
  * The notices for a page. Pages that show old entries always have them; the others while they are recent.
  * @param {string} page
  * @param {{ from: string, until: string }[]} periods
+ * @param {boolean} [owesEntries] the node has yet to report emergencies that it has served without a quorum
  */
-export async function lostPeriodNotices(page, periods) {
+export async function lostPeriodNotices(page, periods, owesEntries) {
   if (![...OF_PATIENT, ...OF_OFFICER].includes(page)) return [];
   const shown = periods.filter(({ until }) => WITH_OLD_ENTRIES.includes(page) || Date.now() - Date.parse(until) < RECENT_MS);
   const sentence = OF_PATIENT.includes(page) ? 'trouble.lostPeriod' : 'trouble.lostPeriodForOfficer';
   await loadMoreWords();
-  return shown.map(({ from, until }) =>
-    h('p', { class: 'card alarm lost-period' }, words(sentence, { from: time(from), until: time(until) })));
+  const texts = shown.map(({ from, until }) => words(sentence, { from: time(from), until: time(until) }));
+  if (owesEntries && WITH_OLD_ENTRIES.includes(page)) texts.push(words('trouble.entriesOwed'));
+  return texts.map((text) => h('p', { class: 'card alarm lost-period' }, text));
 }

@@ -20,6 +20,11 @@ test('90 days after a lost period, only the pages with old entries still name it
   }
 });
 
+test('the lists of accesses say that the entries of an outage are owed', async () => {
+  assert.match((await lostPeriodNotices('seen', [], true))[0].textContent, /may not be in this list yet/);
+  assert.deepEqual(await lostPeriodNotices('home', [], true), []);
+});
+
 test('a patient learns what to do again, and an officer what may be missing, in both languages', async () => {
   for (const [language, and, forPatient, forOfficer] of [
     ['en', 'and', /please do it again/, /may lack reads, emergencies/],
