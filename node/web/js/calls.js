@@ -6,6 +6,7 @@
  */
 export const FORMS = {
   'access.ask': 'patient purpose categories until_s words login',
+  'access.disclose': 'records custodian purpose case login',
   'access.emergency': 'patient reason categories words',
   'access.emergency/2': 'patient reason categories words login',
   'access.past_emergency': 'request:access.emergency/2 signing',

@@ -44,6 +44,15 @@ async function signedWith(me, network, method, args, nonce, untilS) {
   return { ...await (isOfMember ? sponsored(me, body, []) : sealed(body, [await signedBody(me, body)])), untilS };
 }
 
+/** Sign a request of an outage, which no block may contain (docs/spec/contracts/emergencies.md). `others` sign it later. */
+export async function signedInOutage(me, network, method, args, ...others) {
+  await findMember(me);
+  const chainId = await sha256(join(utf8('CARETRACE/outage/1'), network.chainId));
+  const signers = [me.signingPublic, ...others];
+  const body = bodyOf({ chainId }, { nonce: random(16), untilS: ledgerNowS(), payer: me.member, signers, method, args });
+  return sealed(body, [await signedBody(me, body)]);
+}
+
 /**
  * The call that replaces an outbox entry. Two windows may make it at the same moment. Both derive its nonce from the old
  * call and round its end, so they sign the same transaction, which counts once.

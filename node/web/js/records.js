@@ -3,7 +3,7 @@ import { commitmentKeyOf, fileNameKeyOf, openBlob } from './blobs.js';
 import { LETTERS, fromBase64, join, parseDid, rawId, same, sha256, typedId, unhex, utf8 } from './bytes.js';
 import { inOrder } from './calls.js';
 import { Trouble } from './errors.js';
-import { argumentsOf, commit, event, findMember, proven, provenIfKept, required, signedCall, submit } from './ledger.js';
+import { argumentsOf, commit, event, findMember, proven, provenIfKept, required, signedCall, signedInOutage, submit } from './ledger.js';
 import { commitByLogin, readByLogin } from './logins.js';
 import { pack } from './msgpack.js';
 import { ask, get, getAll } from './node.js';
@@ -16,6 +16,7 @@ const TOGETHER_MAX = 64;
 const CHECKED_MAX = 512; // The node checks so many records in one request.
 // The custodian lacks it, and another hospital may have a copy; or the patient has too many consents for one decision.
 const BY_ITSELF = new Set(['record.not_held', 'record.damaged', 'access.too_many']);
+const ASK_ANOTHER = new Set(['custodian.unreachable', 'record.not_held', 'record.damaged', 'vault.unreachable']);
 const CONTENT_BYTES_MAX = 64 << 20; // A page holds all of it in memory.
 const WORDS_READERS_MAX = 16;
 const EMERGENCY_PURPOSE = 'ETREAT';
@@ -50,10 +51,10 @@ const unproven = (record) => new Trouble('record.unproven', `the block of ${reco
 
 /** The registration of a record, by its receipt. */
 async function registration(me, network, record) {
-  const { transaction } = await get(me, `/v1/records/${record}`);
+  const { transaction, present_custodian: custodian, holders } = await get(me, `/v1/records/${record}`);
   if (!transaction) throw unproven(record);
   const registered = await proven(me, network, transaction);
-  return { registered, commitment: await commitmentOf(registered, record) };
+  return { registered, commitment: await commitmentOf(registered, record), holders: new Set([custodian, ...holders]) };
 }
 
 async function fetchContent(me, access) {
@@ -70,6 +71,10 @@ async function openRead(me, network, { access, record, purpose }, sealedKey, blo
     chain_id: network.chainId, access, record, version: 0, recipient: me.inception, sealing_key: me.sealingPublic, purpose, commitment,
   }));
   const dataKey = await openSeal(me, unhex(sealedKey), join(utf8('CARETRACE/release/1'), release));
+  return openWithKey(access, dataKey, blob, commitment);
+}
+
+function openWithKey(access, dataKey, blob, commitment) {
   const content = openBlob(dataKey, blob, commitment);
   const commitmentKey = commitmentKeyOf(dataKey);
   const fileNameKey = fileNameKeyOf(dataKey);
@@ -99,21 +104,46 @@ export async function readRecords(me, network, records, purpose, emergency, each
     await readByLogin(me, records, each);
     return;
   }
-  const { protocol } = await statusWithQuorum(me);
+  const { protocol, in_outage: isInOutage } = await statusToSign(me, emergency);
   for (const some of groupsOf(records, CHECKED_MAX)) {
     // Many refusals would block permitted reads, so the ledger is asked only for what it permits.
     const refused = await refusalsOf(me, some, purpose, emergency);
     for (const [record, trouble] of refused) each(record, null, trouble);
     const permitted = some.filter(({ record }) => !refused.has(record));
-    await readPermitted(me, network, protocol.version, permitted, purpose, emergency ? rawId(LETTERS.case, emergency) : null, each);
+    const cited = emergency ? rawId(LETTERS.case, emergency) : null;
+    if (cited && isInOutage) await readInOutage(me, network, permitted, cited, each);
+    else await readPermitted(me, network, protocol.version, permitted, purpose, cited, each);
   }
 }
 
-/** The node's status. In a known outage nothing is signed, because it would count after it has failed. */
-async function statusWithQuorum(me) {
+/** The node's status. In a known outage no transaction is signed, because it would count after it has failed. */
+async function statusToSign(me, isEmergency) {
   const status = await get(me, '/v1/status');
-  if (status.no_quorum) throw new Trouble('tx.no_quorum', status.no_quorum);
+  if (status.no_quorum && !(isEmergency && status.in_outage)) throw new Trouble('tx.no_quorum', status.no_quorum);
   return status;
+}
+
+/** Without a quorum, each record has a request of its own: to its custodian, and then to the holders of copies. */
+async function readInOutage(me, network, records, cited, each) {
+  const members = await getAll(me, '/v1/members', {}, 'members', 'after');
+  const read = async (record) => {
+    const { registered, commitment, holders } = await registration(me, network, record);
+    let problem = new Trouble('custodian.unreachable', 'no member holds this record');
+    for (const holder of [...holders].flatMap((name) => members.filter((member) => member.name === name))) {
+      const args = { records: [rawId(LETTERS.record, record)], custodian: holder.name, purpose: EMERGENCY_PURPOSE, case: cited, login: null };
+      const { id, envelope } = await signedInOutage(me, network, 'access.disclose', args, unhex(holder.service_key));
+      try {
+        const { access, sealed_key: sealed } = await (await ask(me, 'POST', '/v1/outage/reads', { body: envelope })).json();
+        const dataKey = await openSeal(me, unhex(sealed), join(utf8('CARETRACE/disclosed-keys/1'), unhex(id)));
+        return { ...openWithKey(rawId(LETTERS.access, access), dataKey, await fetchContent(me, access), commitment), registered };
+      } catch (error) {
+        if (!ASK_ANOTHER.has(error.code)) throw error;
+        problem = error;
+      }
+    }
+    throw problem;
+  };
+  await inParallel(records, ({ record }) => read(record).then((opened) => each(record, opened, null), (error) => each(record, null, error)));
 }
 
 const groupsOf = (items, most) =>
@@ -216,11 +246,12 @@ export async function inParallel(items, act) {
   await Promise.all(Array.from({ length: RECORDS_AT_ONCE }, work));
 }
 
-/** By what a clinician reads each record: a consent always comes before an emergency. */
+/** By what a clinician reads each record: a consent comes before an emergency, unless there is no quorum. */
 export async function splitByConsent(me, records, emergency) {
   if (!emergency || me.isByLogin) return [[records, 'TREAT', null]];
-  const refusals = await Promise.all(groupsOf(records, CHECKED_MAX).map((some) => refusalsOf(me, some, 'TREAT')));
-  const isRefused = ({ record }) => refusals.some((some) => some.has(record));
+  const checks = groupsOf(records, CHECKED_MAX).map((some) => refusalsOf(me, some, 'TREAT'));
+  const [status, ...refusals] = await Promise.all([get(me, '/v1/status'), ...checks]);
+  const isRefused = ({ record }) => status.in_outage || refusals.some((some) => some.has(record));
   const byConsent = records.filter((one) => !isRefused(one));
   const inEmergency = records.filter(isRefused);
   return [[byConsent, 'TREAT', null], [inEmergency, EMERGENCY_PURPOSE, emergency]].filter(([part]) => part.length);
@@ -242,9 +273,9 @@ export async function wordsOf(me, network, transaction) {
 /** Open a patient's file without their consent; the words go to the patient and to each hospital that is told. */
 export async function breakGlass(me, network, patient, reason, said) {
   if (me.isByLogin) return commitByLogin(me, network, '/emergencies', { patient, reason, words: said });
-  const [known, members, own] = await Promise.all([
+  const [known, members, own, status] = await Promise.all([
     get(me, `/v1/people/${patient}`, { keys: true }), getAll(me, '/v1/members', {}, 'members', 'after'),
-    get(me, `/v1/people/${me.did}`), statusWithQuorum(me),
+    get(me, `/v1/people/${me.did}`), statusToSign(me, true),
   ]);
   if (known.kind !== 'patient') throw new Trouble('identity.not_patient', 'this is no patient');
   const told = new Set([own.present_member, known.present_member, ...(known.custodians ?? [])]);
@@ -255,7 +286,13 @@ export async function breakGlass(me, network, patient, reason, said) {
   const about = parseDid(known.did);
   const readers = [known.sealing_key, ...keys].slice(0, WORDS_READERS_MAX).map(unhex);
   const words = await sealWords(network, about, me.inception, readers, said);
-  return commit(me, network, 'access.emergency', { patient: about, reason, categories: [], words }).catch((error) => {
+  const args = { patient: about, reason, categories: [], words };
+  if (status.in_outage) {
+    const { envelope } = await signedInOutage(me, network, 'access.emergency/2', { ...args, login: null });
+    await ask(me, 'POST', '/v1/outage/emergencies', { body: envelope });
+    return { in_outage: true };
+  }
+  return commit(me, network, 'access.emergency', args).catch((error) => {
     throw error.code === 'tx.no_quorum' ? new Trouble('emergency.may_yet_open', error.message) : error;
   });
 }
