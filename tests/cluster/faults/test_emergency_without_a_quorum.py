@@ -10,12 +10,15 @@ from urllib.parse import quote, urlsplit
 import pytest
 
 from caretrace import CareTraceError, Client, Wallet
+from caretrace.answers.emergency import EmergencyPage
+from caretrace.answers.trail import TrailPage
 from caretrace.client import outage
 from caretrace.protocol.emergency import OpenEmergency, SealedWords
 from caretrace.protocol.transaction import sign_body
 from node.formats.fhir.elements import URI_SYSTEM
 from testnet.cluster import gateway_urls_and_tokens
 from tests.support.browser import Browser, browsing
+from tests.support.fixtures.delegates_in_a_browser_fixtures import sign_in
 from tests.support.fixtures.pages_in_a_browser_fixtures import DESKTOP, SAID
 from tests.support.fixtures.staff_logins_in_a_browser_fixtures import import_records, log_in
 from tests.support.mixed_load import LoadedHospital
@@ -57,7 +60,7 @@ class Region:
         self.allergies = {each.custodian: each.id for each in self.client("pia", "north").records.of_patient()}
         self.large, self.large_content = north.add_record(1)
         self.hidden, _ = north.add_record(0, 100)
-        for name, node in (("ben", "south"), ("bob", "south"), ("kim", "south"), ("dora", "north")):
+        for name, node in (("ben", "south"), ("bob", "south"), ("kim", "south"), ("eva", "south"), ("dora", "north")):
             network.ask("key", "new", name, "--kind", "practitioner", "--no-passphrase")
             network.ask("practitioner", "enrol", name, "--role", "physician", "--node", node)
         network.settle()
@@ -131,9 +134,12 @@ def read_by_library(region: Region) -> None:
     region.got[region.large] += 1
 
 
-def what_is_closed_stays_closed(region: Region) -> None:
+def hide_another_record(region: Region) -> None:
     as_pia = ("--emergency", "--as", "pia", "--node", "north", "--no-wait")
     region.network.ask("consent", "exclude", "--record", region.large, *as_pia)
+
+
+def what_is_closed_stays_closed(region: Region) -> None:
     ben = region.client("ben")
     bob = region.client("bob")
     of_ben, of_bob = (each.emergencies.open("pia", reason="OVRER", words="collapsed") for each in (ben, bob))
@@ -199,7 +205,20 @@ def read_on_the_page(region: Region, pc: Browser) -> None:
     pc.see("#outage", "newest restrictions")
 
 
+def read_on_the_page_with_a_key(region: Region, pc: Browser) -> None:
+    page = f"http://{region.network.place('south').http}/"
+    sign_in(pc, page, region.network, "eva")
+    pc.resize(*DESKTOP)
+    pc.run(f"location.hash = '#glass/{quote(region.pia, safe='')}'")
+    pc.write("textarea", SAID)
+    pc.press("#glass button")
+    pc.see("#outage", "newest restrictions")
+    for substance in ("Penicillin", "Latex"):
+        pc.see("[data-section=allergies]", substance)
+
+
 def entries_are_owed(region: Region) -> None:
+    assert region.network.node("north").get(f"/v1/audit/patients/{region.pia}", TrailPage).owed_entries
     for node in ("north", "south"):
         assert "trails lack" in " ".join(region.network.run("health", "--node", node).stdout.split())
     assert "Entries may be missing" in region.network.run("audit", "patient", "pia", "--node", "north").stderr
@@ -210,14 +229,24 @@ def restore_north(region: Region) -> None:
     network = region.network
     north = region.north
     owed = region.owed("north")
-    network.kill("north")
+    network.kill("north", "south")
     shutil.rmtree(north.home.path)
     done = network.run("restore", str(north.backups), "--key", north.key, *north.at_home)
     network.run("start", "--background", *north.at_home)
     until(lambda: network.run("status", "--node", "north").stdout, tell=lambda: done.stdout + done.stderr)
-    until(lambda: network.status("north").get("in_outage"), tell=north.log)
+    # Alone, it has only the restrictions in its backup.
+    until(lambda: network.status("north").get("no_quorum"), tell=north.log)
+    assert not network.status("north").get("in_outage")
+    network.run("start", "--background", "--home", str(network.place("south").home))
+    until(lambda: network.run("status", "--node", "south").stdout)
+    until(lambda: all(network.status(each).get("in_outage") for each in ("north", "south")), tell=north.log)
+
+    # South opens its stored emergencies again within a second.
+    ben_did = network.ask("key", "show", "ben")["did"]
+    until(lambda: network.node("south").get("/v1/cases", EmergencyPage, practitioner=ben_did).cases)
 
     assert region.owed("north") == owed
+    what_is_closed_stays_closed(region)
     ben = region.client("ben")
     case = ben.emergencies.open("pia", reason="OVRER", words="found unconscious")
     assert b"Penicillin" in ben.records.read(region.allergies["north"], case=case).content
@@ -230,18 +259,21 @@ def each_read_is_in_the_trail_once(region: Region) -> None:
     network.settle()
     trail = region.client("pia", "north").trails.of_patient()
     reads = [each for each in trail.lines if each.action == "read" and each.claimed_time]
-    ben = network.ask("key", "show", "ben")["did"]
+    ben, eva = (network.ask("key", "show", each)["did"] for each in ("ben", "eva"))
     listed = network.ask("access", "cases", "--patient", "pia", "--node", "north")["cases"]
     cases = {each["case"]: each for each in listed}
 
     assert trail.is_complete
     assert Counter(each.record for each in reads if each.actor == ben) == region.got
-    assert Counter(each.record for each in reads if each.actor != ben) == Counter(region.allergies.values())
+    by_login = [each for each in reads if each.actor not in (ben, eva)]
+    assert Counter(each.record for each in by_login) == Counter(region.allergies.values())
+    assert {*region.allergies.values()} <= {each.record for each in reads if each.actor == eva}
     assert all(each.served and each.claimed_time < each.time and each.case in cases for each in reads)
     past = [each for each in cases.values() if "claimed_time" in each]
-    assert [(each["status"], each["permits"], each["reviewers"]) for each in past] == [("open", False, ["north"])] * 4
+    assert [(each["status"], each["permits"], each["reviewers"]) for each in past] == [("open", False, ["north"])] * 5
     assert [each["practitioner"] for each in past if "would_refuse" in each] == [ben]
     assert network.ask("access", "show", reads[0].case, "--node", "north")["words"] == "found unconscious"
+    assert network.ask("access", "login", by_login[0].case, "--node", "south")["practitioner"] == by_login[0].actor
     assert network.ask("access", "review", reads[0].case, "--verdict", "justified", "--node", "north")["verdict"]
 
 
@@ -255,11 +287,13 @@ def test_emergencies_work_with_two_of_four_hospitals_down_and_leave_each_trace_o
         until(lambda: all(network.status(each).get("in_outage") for each in ("north", "south")))
         read_by_command(region)
         read_by_library(region)
+        hide_another_record(region)
         what_is_closed_stays_closed(region)
         a_verdict_requires_a_second_signer(region)
         a_patient_who_awaits_registration_is_a_gap(region)
         read_by_fhir(region)
         read_on_the_page(region, pc)
+        read_on_the_page_with_a_key(region, pc)
         entries_are_owed(region)
         restore_north(region)
 

@@ -1,4 +1,4 @@
-"""In a known outage, a FHIR read fails without a transaction, so the trail never shows it as read."""
+"""In a known outage, only an emergency reads by FHIR. The trail gets that read later, and never a failed one."""
 
 from functools import partial
 
@@ -36,3 +36,33 @@ async def test_a_known_outage_signs_no_read_and_a_change_of_primary_refuses_none
     assert blocks_after(chain, height) == []
     outage.clear()
     assert (await get(record)).status_code == 200
+
+
+@pytest.mark.parametrize("protocol_version", [9])
+async def test_an_emergency_reads_without_a_block_and_is_reported_once(outage, north, south, chain, nodes):
+    records = await file(north, await north.create_patient("N-1"), range(2))
+    path = f"/Patient/{await south.create_patient('S-1')}/$break-the-glass"
+    said = [{"name": "reason", "valueCode": "OVRER"}, {"name": "words", "valueString": "no pulse on arrival"}]
+    get = await login(south)
+    height = chain.kept.head.height
+    outage.append("there is no quorum")
+    chain.is_in_outage = chain.is_holding = True
+
+    opened = await south.ask("ito", "POST", path, 201, json={"resourceType": "Parameters", "parameter": said})
+    found = await get(SEARCH)
+
+    assert "newest restrictions" in str(opened)
+    assert found.status_code == 200, found.text
+    assert [each["search"]["mode"] for each in found.json()["entry"]].count("match") == len(records)
+    assert blocks_after(chain, height) == []
+
+    outage.clear()
+    chain.is_in_outage = chain.is_holding = False
+    chain.order_held()
+    height = chain.kept.head.height
+    for name in ("south", "north", "south"):
+        await nodes[name].outage_log.step()
+
+    assert blocks_after(chain, height) == [["access.past_emergency"], ["access.past_read"]]
+    assert not any(nodes[name].outage_log.owed for name in ("north", "south"))
+    assert (await get(records[0])).status_code == 403
