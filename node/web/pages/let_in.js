@@ -3,6 +3,7 @@
 // The address says who was chosen, so other pages link to the second step, and the browser's Back leads to the first.
 // The last two steps are one form, so Back between them keeps the answers, and the third needs no connection.
 import { words } from '../words/words.js';
+import { categoriesOf, counted, namedKinds } from './names.js';
 import { consentDone, otherChartsNote } from './own_charts.js';
 import { whose } from './provisions.js';
 import { AS_WANTED, USUAL } from './scope.js';
@@ -16,6 +17,9 @@ import { addressOf } from './sharing/sentences.js';
 import { backLink, stepHead } from './sharing/steps.js';
 import { aboutPerson, knownPeople, whoScreenOf } from './sharing/who.js';
 import { doing, h, present, say } from './view.js';
+
+// The same as LIST_LENGTH_MAX in caretrace/protocol/consent.py.
+const RECORDS_MAX = 64;
 
 /** @param {any} here */
 export async function show(here) {
@@ -56,7 +60,7 @@ function aboutLine({ names }, recipient) {
  */
 async function grantForm(here, recipient, prefix) {
   const { me, names, patient } = here;
-  const [{ list, people, wantedBy }, otherCharts] = await Promise.all([knownPeople(here, recipient), otherChartsNote(here)]);
+  const [{ list, people, refusalsOf }, otherCharts] = await Promise.all([knownPeople(here, recipient), otherChartsNote(here)]);
   const who = nameOf(here, recipient);
   const kind = kindOf(recipient);
   const firstHead = stepHead(2, backLink(prefix === CHANGE ? addressOf(recipient) : '#let-in'));
@@ -65,7 +69,12 @@ async function grantForm(here, recipient, prefix) {
     return [firstHead, h('h1', {}, who), h('p', { class: 'card apart' }, words('dormant.revoked', { hospital }))];
   }
   const current = withoutCovered(replacedFor(list, recipient)).map(({ provision }) => provision);
-  const what = kindsQuestion(initialKinds(current, prefix === AS_WANTED ? wantedBy(recipient) : []));
+  const refusals = prefix === AS_WANTED ? refusalsOf(recipient) : [];
+  const wantedKinds = [...new Set(refusals.flatMap(categoriesOf))];
+  const wanted = [...new Set(refusals.map(({ record }) => record))];
+  const fitsOneConsent = wanted.length > 0 && wanted.length <= RECORDS_MAX && refusals.every((line) => line.record && line.patient === patient);
+  const onlyWanted = { label: words('letIn.wanted', { what: counted(refusals) }), hint: words('letIn.wantedKinds', { what: namedKinds(wantedKinds) }) };
+  const what = kindsQuestion(initialKinds(current, wantedKinds), 'letIn.all', fitsOneConsent ? onlyWanted : null);
   const howLong = endQuestion(current.length === 1 ? current[0].period : undefined);
   const leftOut = kind === 'person' ? null : leaveOutQuestion(here, [...people.keys()]);
 
@@ -74,7 +83,9 @@ async function grantForm(here, recipient, prefix) {
     if (leftOut?.hasCode()) return leftOut.takeCode();
     const [categories, end] = [what.chosen(), howLong.chosen()];
     if (!categories || !end) return say(words(categories ? 'letIn.noDate' : 'letIn.noKind'), true);
-    confirming.replaceChildren(...present(confirmation(draftOf(list, { recipient, categories, endS: end.endS, without: leftOut?.chosen() ?? [] }))));
+    const records = what.isOnlyWanted() ? wanted : [];
+    const draft = draftOf(list, { recipient, categories, records, endS: end.endS, without: leftOut?.chosen() ?? [] });
+    confirming.replaceChildren(...present(confirmation(draft)));
     return turnTo(confirming);
   }
 

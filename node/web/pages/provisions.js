@@ -11,13 +11,13 @@ export const TREATMENT_ROLES = ['physician', 'nurse', 'midwife', 'dentist', 'pha
 /** The roles that "everybody who treats me" at a hospital means. The hospital's name alone would include its clerks. */
 export const treatingAt = (member) => TREATMENT_ROLES.map((role) => `${member}/${role}`);
 
-/** A provision of a signed call, in the form in which a node shows it. These pages sign no records or days. */
+/** A provision of a signed call, in the form in which a node shows it. These pages sign no days. */
 export const fromSigned = ({
-  effect, period: { end }, practitioners, members, roles, care_teams: teams, actions, purposes, categories, tags, provisions: inner,
+  effect, period: { end }, practitioners, members, roles, care_teams: teams, actions, purposes, categories, tags, records, provisions: inner,
 }) => ({
   effect, period: { start: null, end: end && end * 1000 }, practitioners: practitioners.map((key) => encodeDid(key)), members, roles,
-  care_teams: teams.map((team) => typedId(LETTERS.team, team)), studies: [], actions, purposes, categories, tags: tags.map(hex), records: [], days: {},
-  provisions: inner.map(fromSigned),
+  care_teams: teams.map((team) => typedId(LETTERS.team, team)), studies: [], actions, purposes, categories, tags: tags.map(hex), days: {},
+  records: records.map((record) => typedId(LETTERS.record, record)), provisions: inner.map(fromSigned),
 });
 
 /** The DIDs that a provision names, also in its exceptions. */

@@ -29,5 +29,5 @@ export function formatScope(categories) {
   return omitted?.length ? words('named.usual', { what: namedKinds(omitted) }) : namedKinds(categories);
 }
 
-/** Begins the argument of Share if she answers somebody's attempt: the form then has the kinds that they wanted. */
+/** Begins the argument of Share if she answers somebody's attempt: the form then begins with the records that they wanted. */
 export const AS_WANTED = 'wanted:';

@@ -12,6 +12,8 @@ export default {
   'letIn.step': '{step} von {steps}',
   'letIn.hospital': 'Ein Krankenhaus',
   'letIn.whichHospital': 'Welches Krankenhaus?',
+  'letIn.wanted': 'Nur, was die Person lesen wollte: {what}',
+  'letIn.wantedKinds': 'Darin: {what}.',
   'letIn.next': 'Weiter',
   'letIn.sure': 'Für {who} freigeben?',
   'letIn.contactFacts': 'Telefonnummer, Angehörige',

@@ -12,6 +12,8 @@ export default {
   'letIn.step': '{step} of {steps}',
   'letIn.hospital': 'A hospital',
   'letIn.whichHospital': 'Which hospital?',
+  'letIn.wanted': 'Only what they wanted to read: {what}',
+  'letIn.wantedKinds': 'It contains {what}.',
   'letIn.next': 'Next',
   'letIn.sure': 'Share with {who}?',
   'letIn.contactFacts': 'Phone number, next of kin',

@@ -535,10 +535,17 @@ test('a patient who lets somebody in sees who only wanted to read', async () => 
 });
 
 test('Share begins with the usual kinds, unless she answers an attempt to read', async () => {
-  const answers = { ...own, '/v1/status': status, '/v1/accesses': { accesses: [LINE] }, '/v1/care-teams': { care_teams: [] } };
-  const ticked = async (argument) => (await page('let_in', answers, { argument })).all('[name=kinds]').filter(({ checked }) => checked).map(({ value }) => value);
+  const answers = { ...own, '/v1/status': status, '/v1/care-teams': { care_teams: [] } };
+  async function ticked(argument, refusals) {
+    const refused = Array.from({ length: refusals }, (_, place) => ({ ...LINE, state: 'denied', code: 'consent.denied', record: `r-${place}` }));
+    const accesses = [{ ...LINE, record: 'r-read', category: 'genetics', emergency: true }, ...refused];
+    const drawing = await page('let_in', { ...answers, '/v1/accesses': { accesses } }, { argument });
+    return [...drawing.all('[name=what]'), ...drawing.all('[name=kinds]')].filter(({ checked }) => checked).map(({ value }) => value);
+  }
 
-  assert.deepEqual([await ticked(BEN), await ticked(`wanted:${BEN}`)], [[], ['laboratory']]);
+  assert.match(String(await ticked(BEN, 1)), /^condition .* document$/);
+  assert.deepEqual(await ticked(`wanted:${BEN}`, 64), ['wanted', 'laboratory']);
+  assert.deepEqual(await ticked(`wanted:${BEN}`, 65), ['some', 'laboratory']);
 });
 
 // The page is of another hospital than the patient's.

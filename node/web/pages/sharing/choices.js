@@ -24,8 +24,9 @@ const checked = (fieldset, name) => [...fieldset.querySelectorAll(`[name=${name}
  * `chosen` returns the categories, where none means all; or null while nothing is ticked.
  * @param {string[]} initial
  * @param {string} labelOfAll
+ * @param {{ label: string, hint: string } | null} onlyWanted a first choice, of single records of any category
  */
-export function kindsQuestion(initial, labelOfAll = 'letIn.all') {
+export function kindsQuestion(initial, labelOfAll = 'letIn.all', onlyWanted = null) {
   const presets = [{ categories: USUAL, label: 'letIn.usual' }, { categories: [], label: labelOfAll }];
   const preset = presets.find(({ categories }) => String([...categories].sort()) === String([...initial].sort()));
   const alertsWarning = caution(words('letIn.missesAlerts'));
@@ -35,8 +36,9 @@ export function kindsQuestion(initial, labelOfAll = 'letIn.all') {
     alertsWarning,
     h('p', { class: 'soft' }, words('letIn.kindsHint')));
   const fieldset = h('fieldset', { onchange: update }, h('legend', {}, words('letIn.what')),
-    presets.map(({ categories, label }) => choice('what', categories.join(' '), words(label), null, categories === preset?.categories)),
-    choice('what', 'some', words('letIn.some'), null, !preset),
+    onlyWanted && choice('what', 'wanted', onlyWanted.label, onlyWanted.hint, true),
+    presets.map(({ categories, label }) => choice('what', categories.join(' '), words(label), null, !onlyWanted && categories === preset?.categories)),
+    choice('what', 'some', words('letIn.some'), null, !onlyWanted && !preset),
     boxes);
   update();
 
@@ -50,11 +52,12 @@ export function kindsQuestion(initial, labelOfAll = 'letIn.all') {
   }
   function chosen() {
     const [what] = checked(fieldset, 'what');
+    if (what === 'wanted') return [];
     if (what !== 'some') return what.split(' ').filter(Boolean);
     const ticked = checked(fieldset, 'kinds');
     return ticked.length ? ticked : null;
   }
-  return { fieldset, chosen };
+  return { fieldset, chosen, isOnlyWanted: () => checked(fieldset, 'what').includes('wanted') };
 }
 
 /**

@@ -28,27 +28,28 @@ export const replacedFor = (list, recipient) => list.consentsTo(recipient).filte
 
 /**
  * @param {AccessList} list
- * @param {{ recipient: string, categories: string[], endS: number | null, without: string[] }} chosen
+ * @param {{ recipient: string, categories: string[], records?: string[], endS: number | null, without: string[] }} chosen
  * @returns {Draft}
  */
-export function draftOf(list, { recipient, categories, endS, without }) {
+export function draftOf(list, { recipient, categories, records = [], endS, without }) {
   const kind = kindOf(recipient);
   /** @type {any} */
-  const stated = { purposes: ['TREAT'], categories, until: endS };
+  const stated = { purposes: ['TREAT'], categories, records: records.map((id) => rawId(LETTERS.record, id)), until: endS };
   if (kind === 'person') stated.practitioners = [parseDid(recipient)];
   else if (kind === 'team') stated.careTeams = [rawId(LETTERS.team, recipient)];
   else stated.roles = treatingAt(recipient);
   if (kind !== 'person') stated.without = without.map((did) => parseDid(did));
 
-  const replaced = replacedFor(list, recipient);
+  const earlier = replacedFor(list, recipient);
   const { charts } = list.account;
   /** @type {Rule} */
   const consent = { consent: '', kind: 'consent', status: 'active', provision: fromSigned(provision(stated)), charts, copies: [] };
-  // The exceptions of the replaced consents are kept, so that a change opens nothing that she had left out.
-  consent.provision.provisions = exceptionsOf([...replaced, consent]);
+  // The exceptions of the earlier consents are kept, so that a change opens nothing that she had left out.
+  consent.provision.provisions = exceptionsOf([...earlier, consent]);
   // A consent reaches the account's other charts by copies. One that names a care team or records cannot be copied.
   if (!isCopyable(consent.provision)) consent.charts = charts.slice(0, 1);
-  return { recipient, consent, replaced };
+  // Single records are added to what the recipient has.
+  return { recipient, consent, replaced: records.length ? [] : earlier };
 }
 
 /**

@@ -2,7 +2,7 @@
 import { getAccesses } from '../../js/node.js';
 import { words } from '../../words/words.js';
 import { codeField } from '../codes.js';
-import { categoriesOf, hasRead } from '../names.js';
+import { hasRead } from '../names.js';
 import { findPhysicians, findPractitioner } from '../physicians.js';
 import { iconBadge, linkRow, personBadge, rowList } from '../rows.js';
 import { doing, h, icon, present, say } from '../view.js';
@@ -65,9 +65,9 @@ export async function knownPeople(here, recipient = '') {
   await names.lookAgain(people.keys());
   for (const did of people.keys()) if (names.hasLeft(did)) people.delete(did);
 
-  /** @type {(did: string) => string[]} The kinds that somebody has read, or wanted to. */
-  const wantedBy = (did) => [...new Set(readings.filter((line) => line.actor === did && line.category).flatMap(categoriesOf))];
-  return { list, people, teams, wantedBy };
+  /** @type {(did: string) => any[]} The reads that somebody was refused for lack of a consent. */
+  const refusalsOf = (did) => readings.filter((line) => line.actor === did && line.code === 'consent.denied' && line.category);
+  return { list, people, teams, refusalsOf };
 }
 
 /**
