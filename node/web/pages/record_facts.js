@@ -146,7 +146,7 @@ function chartWords(element, entry, find) {
   const specimen = find(entry, element.specimen);
   const { range, flag } = judge(element, value ?? { unit: '' });
   return {
-    result: value ? `${value.text} ${value.unit}`.trim() : '',
+    result: value ? `${value.written ?? value.text} ${value.unit}`.trim() : '',
     qualifier: qualifiersOf(element.code).join(', '),
     ingredients: ingredientsOf(element, entry, find).join(' / '),
     range,

@@ -26,6 +26,8 @@ DOSES = """Take these as listed.
 Insulin glargine                                  24
 Insulin lispro      8         6         4
 """
+TROPONIN = """{"resourceType": "Observation", "status": "final", "code": {"text": "Troponin"},
+    "valueQuantity": {"comparator": "<", "value": 0.010, "unit": "ng/mL"}}"""
 LEFT_EDGES = """
     const text = [...document.querySelector('dialog pre').childNodes].find(({ data }) => data?.includes('Night'));
     return arguments[0].map((word) => {
@@ -65,9 +67,13 @@ def test_the_check_of_each_page_finds_a_key_a_did_and_a_dead_link(network: Runni
 def test_a_replaced_sign_in_closes_an_open_letter_and_leads_to_the_other_ways_in(network: RunningNetwork) -> None:
     register(network, "ola", "north")
     add(network, "ola", "doses.txt", DOSES, "note")
+    add(network, "ola", "troponin.json", TROPONIN, "laboratory")
     with browsing() as phone:
         sign_in(phone, network.place("north").web, network, "ola")
         phone.press("nav a", "Records")
+        phone.press("#chart[aria-busy=false] a[data-section=results]")
+        phone.see("#own-records[data-shown=results]", "<0.010")
+        go_back(phone)
         phone.press("#chart[aria-busy=false] a[data-section=notes]")
         open_letter(phone, "doses.txt")
         night, twenty_four, noon, six = phone.run(LEFT_EDGES, ["Night", "24", "Noon", "6"])
@@ -96,7 +102,7 @@ def test_a_replaced_sign_in_closes_an_open_letter_and_leads_to_the_other_ways_in
 
 
 @pytest.mark.long
-def test_approve_shares_the_refused_letter_and_she_can_block_in_advance(network: RunningNetwork) -> None:
+def test_approve_shares_only_the_refused_letter_and_she_can_block_in_advance(network: RunningNetwork) -> None:
     network.ask("staff", "name", "ben", "Dr Ben Osei", "--node", "south")
     nia = network.ask("key", "new", "nia", "--kind", "practitioner", "--no-passphrase")["did"]
     network.ask("practitioner", "enrol", "nia", "--role", "physician", "--node", "south")
@@ -117,13 +123,17 @@ def test_approve_shares_the_refused_letter_and_she_can_block_in_advance(network:
         phone.see("[data-came=refused] .block")
         check(phone)
         phone.press("[data-came=refused] .allow")
+        phone.see("#grant", "Only what they wanted to read: 1 document")
+        check(phone)
         phone.press("#next")
-        phone.see("#share-now")
+        phone.see("#preview", "may read 1 record that you chose")
         go_back(phone)
         share_now(phone)
         phone.see(".last-read", "Not since you shared")
         check(phone)
         assert network.run(*reading).returncode == 0
+        result = next(each["record"] for each in records if each["categories"] == ["laboratory"])
+        assert network.run("record", "get", result, *reading[3:]).returncode != 0
 
         phone.press("#all-sharing")
         phone.press("#to-keep-out")

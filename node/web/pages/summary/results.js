@@ -80,7 +80,7 @@ function withPressures(items) {
     return {
       ...upper, parts: [upper, lower], title: upper.pairTitle, test: upper.test && lower.test && upper.test + lower.test,
       flag: unique([upper.flag && words('chart.upper', upper), lower.flag && words('chart.lower', lower)]).join(', '),
-      value: { ...upper.value, text: `${upper.value.text}/${lower.value.text}` },
+      value: { ...upper.value, written: undefined, text: `${upper.value.text}/${lower.value.text}` },
       isCritical: upper.isCritical || lower.isCritical, isJudged: upper.isJudged && lower.isJudged,
       range: upper.range || lower.range ? `${upper.range || '?'} / ${lower.range || '?'}` : '',
     };
@@ -148,7 +148,7 @@ function resultLine(same, ofTest) {
   const isInRange = isJudged && !(item.parts ?? [item]).some(({ lacksLimits }) => lacksLimits);
   const group = isQuiet && isInRange ? 'usual' : isQuiet && item.isHistory ? 'history' : '';
   return line([...sources, ...earlier.flatMap((each) => [each, ...each.repeats])].flatMap((each) => each.parts ?? [each]), {
-    title, value: amountOf(item), flag: flag || item.susceptibility, range, trend, mark, group, hospitals: unique(sources.map(({ hospital }) => hospital)).sort(), moment: item.when,
+    title, value: amountOf({ value: { ...item.value, text: item.value.written ?? item.value.text } }), flag: flag || item.susceptibility, range, trend, mark, group, hospitals: unique(sources.map(({ hospital }) => hospital)).sort(), moment: item.when,
     date: localTimeOf(item.resource) && `${dayWords(item.when)}, ${localTimeOf(item.resource)}`,
     isolate: item.isolate, order: string(list(item.resource.identifier)[0]?.value), ownRecords: sources.map(({ record }) => record),
     isProse: !range && (item.value.text.includes('\n') || item.value.text.length > VALUE_LETTERS_MAX),

@@ -1,5 +1,6 @@
 // A measured value in words, and how it stands to its usual range. No range is invented.
-import { number, words } from '../../words/words.js';
+import { writtenDecimals } from '../../js/fhir.js';
+import { locale, number, words } from '../../words/words.js';
 import { rangeInText } from './range_text.js';
 import { codes, hasCode, isNumber, list, named, narrativeOf, numeric, string, unique } from './entries.js';
 
@@ -43,12 +44,14 @@ function between({ low, high }) {
 const isSameUnit = (a, b) => a.replace(/l\b/g, 'L') === b.replace(/l\b/g, 'L');
 const side = ({ comparator, value, unit, code }) => `${string(comparator)}${value} ${unitWords(unit || code)}`.trim();
 
-/** The value of an observation or a component: `{text, unit}`, for a quantity also `number` and `comparator`. */
+/** The value of an observation or a component: `{text, unit}`, for a quantity also `number`, `comparator`, and its final zeros in `written`. */
 export function measured(source) {
   const { valueQuantity: amount, valueRange: range, valueRatio: ratio, valueInteger: integer, valueBoolean: is } = source;
   if (isNumber(amount?.value)) {
     const [value, comparator] = [numeric(amount.value), string(amount.comparator)];
-    return { number: value, comparator, unit: unitWords(amount.unit || amount.code), text: comparator + rounded(value) };
+    const decimals = writtenDecimals.get(amount);
+    const written = decimals && comparator + value.toLocaleString(locale(), { minimumFractionDigits: decimals });
+    return { number: value, comparator, unit: unitWords(amount.unit || amount.code), text: comparator + rounded(value), ...written && { written } };
   }
   if (range && between(range)) return { text: between(range), unit: unitWords(range.high?.unit ?? range.low?.unit) };
   const text = named(source.valueCodeableConcept) || string(source.valueString) || string(source.valueDateTime) || string(source.valueTime)
