@@ -74,6 +74,13 @@ test('new is what was added this week, a day of results is one row, and they do 
   assert.equal(textsOf(show('summary', { newest: undefined }), '[data-group=new] strong')[0], 'Old letter');
 });
 
+test('a letter without a date that was added today comes before older letters', async () => {
+  const newest = { records: new Map([['r-1', { time: new Date(NOW).toISOString() }]]), sinceMs: 0 };
+  const show = await ownPages([north(letter('Dated', '2026-03-01'), 'r-0'), north(letter('Undated'), 'r-1')], { view: { newest } });
+
+  assert.deepEqual(textsOf(show('notes'), 'li strong'), ['Undated', 'Dated']);
+});
+
 test('a medicine that a newer list lacks comes first, as a question with its reason', async () => {
   const omitted = { url: 'urn:caretrace:omitted', extension: [{ url: 'date', valueDateTime: '2026-12-17' }, { url: 'kind', valueCode: 'discharge' }] };
   const show = await ownPages([north(medicine('Apixaban')), north(medicine('Digoxin', { status: 'unknown', extension: [omitted] }))]);

@@ -5,7 +5,7 @@ import { plainSection, plainSectionTitle } from '../chart/plain.js';
 import { earlierMedicines, gapsOf, olderOf, remarksOf as sectionRemarks } from '../chart/sections.js';
 import { implantList } from '../my_implants.js';
 import { buttonRow } from '../rows.js';
-import { grouped } from '../summary/entries.js';
+import { grouped, instant } from '../summary/entries.js';
 import { html, omitted } from '../template.js';
 import { icon } from '../view.js';
 import { showRecords } from '../whole_record.js';
@@ -102,14 +102,18 @@ function resultEntry(contents, all, line) {
 /**
  * @param {Contents} contents
  * @param {Section} section
+ * @param {import('./news.js').Newest} [newest]
  * @returns {{ cards: unknown, folds?: unknown[] }}
  */
-function cardsOf(contents, section) {
+function cardsOf(contents, section, newest) {
   const { id, lines } = section;
   if (id === 'medicines') return medicineCards(contents, section);
   if (id === 'notes') {
+    /** @type {(line: Line) => string} A letter without a date counts from when it was added. */
+    const whenOf = (line) => line.when || newest?.records.get(line.records[0])?.time || '';
+    const sorted = [...lines].sort((a, b) => (instant(whenOf(b)) || 0) - (instant(whenOf(a)) || 0));
     /** @type {[string, Line[]][]} */
-    const years = [...grouped(lines, (/** @type {Line} */ { when }) => when.slice(0, 4))];
+    const years = [...grouped(sorted, (/** @type {Line} */ { when }) => when.slice(0, 4))];
     return { cards: years.map(([year, same]) => card(same.map((line) => letterEntry(contents, line)), { heading: year || words('records.undated') })) };
   }
   const results = id === 'results' ? contents.section(id).lines : [];
@@ -157,7 +161,7 @@ function scannedImplants({ file }, { implants, loadImplants }) {
 export function sectionPage(contents, view) {
   const id = view.address;
   const section = plainSection(contents, id);
-  const { cards, folds = [] } = cardsOf(contents, section);
+  const { cards, folds = [] } = cardsOf(contents, section, view.newest);
   const hidesSome = section.lines.some((line) => hiddenWord(contents, line));
   return {
     title: plainSectionTitle(id),
