@@ -9,6 +9,7 @@ export default {
   'askHospital.outcome.match': '{hospital} hat eine Akte dieser Person. Beide Akten sind verknüpft.',
   'askHospital.outcome.possible': '{hospital} kennt diese Person vielleicht. Entscheiden Sie das in der Liste unten.',
   'askHospital.outcome.none': '{hospital} nennt keine Akte dieser Person.',
+  'askHospital.outcome.separated': '{hospital} hat eine Akte, die eine Anmeldung einer anderen Person zugeordnet hat. Siehe „Weitere Akten“.',
   'askHospital.outcome.waiting': '{hospital} hat noch nicht geantwortet. Die Anfrage wird wiederholt.',
   'trouble.patient.not_discoverable': 'Die Anfrage ist nicht möglich: Das Krankenhaus behandelt niemanden oder braucht ein Update, oder die Person ist unbekannt, geschützt oder hat widersprochen.',
   'worklist.title': 'Zu prüfende Personen: {total}',

@@ -9,6 +9,7 @@ export default {
   'askHospital.outcome.match': '{hospital} has a chart of this patient. Both charts are matched.',
   'askHospital.outcome.possible': '{hospital} may know this patient. Decide it below, under the identities to check.',
   'askHospital.outcome.none': '{hospital} names no chart of this patient.',
+  'askHospital.outcome.separated': '{hospital} has a chart that a desk has marked as another person’s. See “Other charts”.',
   'askHospital.outcome.waiting': '{hospital} has not answered yet. It is asked again until it does.',
   'trouble.patient.not_discoverable': 'This hospital cannot be asked: it treats no patients or needs an upgrade, or the patient is unidentified, protected or has opted out.',
   'worklist.title': 'Patients to check: {total}',

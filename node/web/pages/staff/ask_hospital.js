@@ -1,5 +1,5 @@
 // The desk names a hospital at which the patient has been treated, and the node asks it for their chart.
-import { post } from '../../js/node.js';
+import { get, post } from '../../js/node.js';
 import { words } from '../../words/words.js';
 import { html } from '../template.js';
 import { doing, say } from '../view.js';
@@ -18,8 +18,11 @@ export function hospitalsToAsk({ me, names, hospitals }, patient, onAsked) {
   /** @param {string} member */
   async function ask(member) {
     const { outcome } = await post(me, `${FILES}/discoveries`, { patient, member });
+    /** @type {{ tasks: import('./worklist.js').Task[] }} */
+    const { tasks } = outcome === 'none' ? await get(me, `${FILES}/worklist`, { patient }) : { tasks: [] };
+    const isSeparated = tasks.some(({ kind, second }) => kind.startsWith('separated') && second?.member === member);
     await onAsked();
-    say(words(`askHospital.outcome.${outcome}`, { hospital: names.hospital(member) }));
+    say(words(`askHospital.outcome.${isSeparated ? 'separated' : outcome}`, { hospital: names.hospital(member) }));
   }
 
   return html`<p>${words('askHospital.hint')}</p>

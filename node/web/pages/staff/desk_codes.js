@@ -111,7 +111,7 @@ export function checkCard(here, { person, file }, code, done) {
       });
     }
     // The clerk has compared the identity card, which other hospitals ask for before they give this account a chart.
-    if (['register', 'move'].includes(code.task) && !code.isByDelegate) {
+    if (['register', 'move'].includes(code.task) && !code.isByDelegate && person.name) {
       await post(me, `${FILES}/checks`, { patient: code.did, key: code.did, evidence: 'photo-id', by: me.isByLogin ? '' : 'operator' });
     }
     await done({ ...person, patient: person.patient ?? code.did });
