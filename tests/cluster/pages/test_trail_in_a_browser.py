@@ -41,7 +41,7 @@ def test_a_patient_proves_her_trail_notices_a_hidden_line_and_takes_a_copy_back(
         phone.see("#others li", "Registered as a patient")
         check(phone)
         save_and_check_the_proof(phone, network, tmp_path)
-        see_and_prove_the_nurse(phone, tmp_path / "line")
+        see_and_prove_the_nurse(phone, network, tmp_path / "line")
 
         phone.run(HIDE)
         phone.press("nav a", "Activity")
@@ -98,12 +98,20 @@ def import_a_log(network: RunningNetwork) -> None:
     until(lambda: network.node("north").get("/v1/looks", Json, patient=did)["looks"][0]["seal"] is not None)
 
 
-def see_and_prove_the_nurse(phone: Browser, folder: Path) -> None:
-    folder.mkdir()
-    phone.keep_downloads(folder)
+def see_norths_log_counted(phone: Browser, network: RunningNetwork, at_least: int) -> None:
+    """North logs each search that finds her, and east searches again if the answer takes too long."""
+    did = network.ask("key", "show", "pia")["did"]
+    logged = [each for each in network.node("north").get("/v1/looks", Json, patient=did)["looks"] if each.get("what")]
+    assert len(logged) >= at_least
     phone.press("nav a", "Activity")
     phone.press("#covered:not(.passed) summary", "partly checked")
-    phone.see("#covered", "match its seals: 2 of ")
+    phone.see("#covered", f"match its seals: 2 of {len(logged)}.")
+
+
+def see_and_prove_the_nurse(phone: Browser, network: RunningNetwork, folder: Path) -> None:
+    folder.mkdir()
+    phone.keep_downloads(folder)
+    see_norths_log_counted(phone, network, 4)
     phone.see("[data-came=ehr]", "Nils Berg")
     phone.press("#lists summary")
     phone.see("[data-came=inList]", "Wanda Ward")
@@ -153,9 +161,7 @@ def act_for_her(phone: Browser, network: RunningNetwork, page: str) -> None:
     phone.see("#checked.passed", "CareTrace log verified")
     # South fetches north's log with the delegate's pass.
     phone.see("[data-came=ehr]", "Nils Berg")
-    phone.press("nav a", "Activity")
-    phone.press("#covered:not(.passed) summary", "partly checked")
-    phone.see("#covered", "match its seals: 2 of ")
+    see_norths_log_counted(phone, network, 5)  # The `record show` of north's operator has added one.
     phone.see("[data-came=ehr]", "Nils Berg")
     phone.press("#others summary")
     phone.see("#others li", "Took back the copy of 1")
