@@ -16,6 +16,7 @@ KEPT_IN_DATABASE = """
     const done = arguments[0];
     import('/js/keyring.js').then(({ kept }) => kept())
         .then(([me, names]) => done([me?.did ?? null, [...names ?? []]]))"""
+HAS_UNFINISHED_STOP = "return Object.keys(localStorage).some((each) => each.startsWith('caretrace.unfinished.'))"
 AS_THE_OLD_RELEASE = """
     const name = Object.keys(localStorage).find((each) => each.startsWith('caretrace.outbox.'));
     const { did, id, untilS, envelope } = JSON.parse(localStorage[name]);
@@ -171,6 +172,10 @@ def test_what_a_parent_presses_lands_on_the_child_once_after_reloads_and_outages
         phone.see(".stop-now")
         press_offline_and_close(phone, ".stop-now", AS_THE_OLD_RELEASE)
         until(lambda: statuses("mia") == ["revoked"])
+        # The next visit finishes the stop and then draws its page again, which would reset the form below.
+        phone.open(f"{page}#allowed")
+        until(lambda: not phone.outbox() and not phone.run(HAS_UNFINISHED_STOP))
+        phone.leave()
 
         phone.open(f"{page}#let-in")
         choose_hospital(phone, "West Hospital")
