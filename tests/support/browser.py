@@ -88,6 +88,10 @@ class Browser:
     def open(self, address: str) -> None:
         self._ask("/url", url=address)
 
+    def reload(self) -> None:
+        """Load the page again. Unlike a script's reload, this waits, so that no later click hits the old page."""
+        self._ask("/refresh")
+
     def forget_logins(self) -> None:
         """Leave the page, and clear all cookies. An open page would lock itself, and so cancel the next ``open``."""
         self.open("about:blank")

@@ -45,7 +45,7 @@ def test_a_helper_acts_for_a_patient_who_stops_a_recovery_that_nobody_asked_for(
         hers.see(f"[data-delegate='{tim}']", "see my records and decide who may read them")
         check(hers, NOT_CLOSE)
         assert hers.run_until_done(KEPT_IN_DATABASE) == [olga, []]
-        hers.command("Page.reload")
+        hers.reload()
         hers.see(f"[data-delegate='{tim}']", "Tim (son)")
 
         network.settle()
@@ -195,7 +195,7 @@ def choose_after_a_reload(phone: Browser, page: str, mia: str, left_out: str) ->
     phone.see("#by-physician")
     assert phone.run("return document.querySelector('#acts')") is None
     phone.other_window()
-    phone.command("Page.reload")
+    phone.reload()
     choose_hospital(phone, "South Hospital")
     phone.press("#without summary")
     phone.write("#without [name=other]", left_out)
@@ -210,7 +210,7 @@ def choose_after_a_reload(phone: Browser, page: str, mia: str, left_out: str) ->
 
 
 def leave_the_ended_delegation(phone: Browser) -> None:
-    phone.command("Page.reload")
+    phone.reload()
     phone.see("#acts-ended", "You can no longer act for")
     check(phone, NO_LONGER)
     phone.press("#acts-ended button")

@@ -71,6 +71,7 @@ def test_a_replaced_sign_in_closes_an_open_letter_and_leads_to_the_other_ways_in
     with browsing() as phone:
         sign_in(phone, network.place("north").web, network, "ola")
         phone.press("nav a", "Records")
+        phone.see("[data-group=new]", "doses.txt")  # This card comes last, and moves the rows below it.
         phone.press("#chart[aria-busy=false] a[data-section=results]")
         phone.see("#own-records[data-shown=results]", "<0.010")
         go_back(phone)
@@ -94,7 +95,7 @@ def test_a_replaced_sign_in_closes_an_open_letter_and_leads_to_the_other_ways_in
         check(phone, REFUSED)
         phone.press("#use-sheet")
         phone.see("#open-sheet")
-        phone.command("Page.reload")
+        phone.reload()
         phone.press("main[data-page=sheet] a", "Back")
         phone.press("#lost")
         phone.see("#register [name=old]")
