@@ -60,12 +60,15 @@ def submit_prepared(
     Raises:
         CareTraceError, ReceiptError: as for ``submit_payload``.
     """
+    calls = [prepared.arguments, *prepared.companions]
     with sending_through_outbox(
-        session, prepared.key, [prepared.arguments], sponsored=prepared.is_sponsored, waits=session.waits
+        session, prepared.key, calls, sponsored=prepared.is_sponsored, waits=session.waits
     ) as sent:
         result_fields = await_commit_result(
             session, sent[0], time.monotonic(), lambda receipt: fields(prepared.result(receipt))
         )
+        for companion in sent[1:] if session.waits else ():
+            await_commit(session, companion, time.monotonic())
     return replace(result_fields, note="\n".join(prepared.notes))
 
 

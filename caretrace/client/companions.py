@@ -5,13 +5,15 @@ the delegates. A companion is recognised by its purposes, and ends when no exclu
 ``node/web/pages/sharing/companions.js`` does the same for the pages.
 """
 
+import dataclasses
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
 from caretrace.answers.consent import Consent
 from caretrace.client.consent_copies import provision_to_sign
+from caretrace.client.errors import CareTraceError
 from caretrace.client.lookup import call_operation
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
@@ -23,21 +25,30 @@ from caretrace.operations.people import PERSON, PersonQuestion
 from caretrace.protocol.consent import EndExclusion, Exclude, ExclusionSet, Provision
 from caretrace.protocol.ids import IdKind
 
+T = TypeVar("T")
 _PURPOSES = ("FAMRQT", "PATRQT")
 """A holder tests both for each read of a delegate."""
 
 
-def exclude_delegates_too(session: Session, sent: PreparedTransaction[Any]) -> list[str]:
-    """Commit the companion of a new exclusion, if it needs one. Return notes for the signer."""
-    key, exclusion = sent.key, sent.arguments
+def with_companion(session: Session, prepared: PreparedTransaction[T]) -> PreparedTransaction[T]:
+    """Add the companion of a new exclusion, if it needs one. A failed lookup does not prevent the exclusion."""
+    key, exclusion = prepared.key, prepared.arguments
     if not (key and isinstance(exclusion, Exclude) and _is_against_everybody(exclusion.provision)):
-        return []
+        return prepared
     patient = exclusion.patient or key.did
-    delegates = call_operation(session, PERSON, PersonQuestion(encode_did(patient)))[0].delegates or []
+    try:
+        session.require_node()
+        delegates = call_operation(session, PERSON, PersonQuestion(encode_did(patient)))[0].delegates or []
+    except CareTraceError as error:
+        session.mark_if_unreachable(error)
+        session.feedback.note(f"this binds no delegate yet ({error.code}); if you have one, repeat this command later")
+        return prepared
     # Only the patient excludes a guardian. In a chart that she has activated, her account is a delegate.
     others = {parse_did(each.delegate) for each in delegates if patient == key.did or not each.attested_by} - {key.did}
-    made = _commit_companion(session, key, exclusion, others)
-    return [f"{made} hides this from your delegates too; end it if they need to see it"] if made else []
+    if not (companion := _companion_for(exclusion, others)):
+        return prepared
+    note = "a second exclusion hides this from your delegates; end it if they need to see it: caretrace consent list"
+    return dataclasses.replace(prepared, companions=(companion,), notes=(*prepared.notes, note))
 
 
 def exclusions_of_everybody(session: Session, patient: bytes) -> list[Provision]:
@@ -48,8 +59,9 @@ def exclusions_of_everybody(session: Session, patient: bytes) -> list[Provision]
 
 def exclude_new_delegate(session: Session, key: Key, provisions: Iterable[Provision], delegate: bytes) -> list[str]:
     """Commit a companion of each of the patient's exclusions for one person. Return their ids."""
-    made = (_commit_companion(session, key, Exclude(each, False), {delegate}) for each in provisions)
-    return [*filter(None, made)]
+    calls = filter(None, (_companion_for(Exclude(each, False), {delegate}) for each in provisions))
+    prepared = (PreparedTransaction(key, call, lambda receipt: receipt.event(ExclusionSet)) for call in calls)
+    return [IdKind.EXCLUSION.id(commit_prepared(session, each).exclusion) for each in prepared]
 
 
 def end_needless_companions(session: Session, committed: PreparedTransaction[Any]) -> list[str]:
@@ -75,13 +87,10 @@ def end_needless_companions(session: Session, committed: PreparedTransaction[Any
     return [f"{each}, which hid this from your delegates, has ended too" for each in needless]
 
 
-def _commit_companion(session: Session, key: Key, exclusion: Exclude, delegates: set[bytes]) -> str | None:
+def _companion_for(exclusion: Exclude, delegates: set[bytes]) -> Exclude | None:
     excepted = {did for each in exclusion.provision.provisions for did in each.practitioners}
-    if not (named := sorted(delegates - excepted)):
-        return None
-    call = Exclude(_companion(exclusion.provision, named), False, exclusion.patient)
-    event = commit_prepared(session, PreparedTransaction(key, call, lambda receipt: receipt.event(ExclusionSet)))
-    return IdKind.EXCLUSION.id(event.exclusion)
+    named = sorted(delegates - excepted)
+    return Exclude(_companion(exclusion.provision, named), False, exclusion.patient) if named else None
 
 
 def _companion(provision: Provision, delegates: Iterable[bytes]) -> Provision:

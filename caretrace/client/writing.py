@@ -75,6 +75,7 @@ class PreparedTransaction(Generic[T]):
         key: the person who signs; None if only the node's member does.
         result: makes the caller's result from the verified receipt.
         is_sponsored: the node's member signs last, and pays.
+        companions: further calls, which are signed and stored with it, so that an outage separates none from it.
         notes: what the signer should know about its effect.
     """
 
@@ -83,6 +84,7 @@ class PreparedTransaction(Generic[T]):
     result: Callable[[Receipt], T]
     is_sponsored: bool = False
     notes: tuple[str, ...] = ()
+    companions: tuple[Value, ...] = ()
 
 
 def commit_prepared(session: Session, prepared: PreparedTransaction[T]) -> T:
@@ -92,10 +94,11 @@ def commit_prepared(session: Session, prepared: PreparedTransaction[T]) -> T:
         CareTraceError: the node or the ledger refused it, or it was not committed in time.
         ReceiptError: the receipt does not verify.
     """
-    with sending_through_outbox(session, prepared.key, [prepared.arguments], sponsored=prepared.is_sponsored) as (
-        transaction,
-    ):
-        result = prepared.result(await_commit(session, transaction, time.monotonic()))
+    calls = [prepared.arguments, *prepared.companions]
+    with sending_through_outbox(session, prepared.key, calls, sponsored=prepared.is_sponsored) as sent:
+        started = time.monotonic()
+        receipts = [await_commit(session, transaction, started) for transaction in sent]
+        result = prepared.result(receipts[0])
     for note in prepared.notes:
         session.feedback.note(note)
     return result

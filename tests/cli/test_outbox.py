@@ -152,6 +152,24 @@ def test_a_lost_revocation_is_shown_as_not_in_force_and_sent_by_the_next_command
     assert network.run(*LIST, *NORTH).stderr == ""
 
 
+@pytest.mark.parametrize(("outage", "exit_code"), [(without_quorum, 7), (stopped, 3)])
+def test_an_exclusion_of_everybody_binds_her_delegate_after_an_outage(network: Operated, outage, exit_code) -> None:
+    network.ask("key", "new", "dora", "--no-passphrase")
+    network.ask("patient", "register", "--as", "dora", *NORTH)
+    network.ask("patient", "delegate", "--to", "dora", "--scope", "read", "--until", "30d", "--as", "pia", *NORTH)
+    exclude = ("consent", "exclude", "--patient", "pia", "--category", "genetics", *NORTH)
+    with outage(network):
+        kept = network.run(*exclude, *BRIEFLY)
+    network.chain.held.clear()
+
+    network.ask("outbox", "send", *NORTH)
+    if "repeat this command" in kept.stderr:
+        network.ask(*exclude)
+
+    assert (kept.exit_code, "repeat this command" in kept.stderr) == (exit_code, outage is stopped)
+    assert sorted(len(each["provision"]["practitioners"]) for each in network.ask(*LIST, *NORTH)["consents"]) == [0, 1]
+
+
 def test_a_revocation_is_signed_while_the_node_is_stopped_and_a_grant_is_not(network: Operated) -> None:
     revoke = revocation(network)
     with stopped(network):

@@ -208,6 +208,18 @@ def test_nobody_includes_her_delegate_until_she_ends_the_exclusion(friends: Oper
     assert what_dora_reads(friends) == ["HIV", "N"]
 
 
+def test_an_imported_exclusion_of_everybody_binds_her_delegate(friends: Operated) -> None:
+    exclusion = hide_hiv(friends)
+    document = friends.folder / "consent.json"
+    document.write_text(friends.run("consent", "show", exclusion, "--format", "fhir", "--node", "north").stdout)
+    friends.ask("consent", "end-exclusion", exclusion, "--as", "pia", "--node", "north")
+    delegate(friends, "read")
+
+    friends.ask("consent", "import", str(document), "--node", "north")
+
+    assert what_dora_reads(friends) == ["N"]
+
+
 def test_a_carer_whom_she_excepts_reads_everything_also_after_a_renewal(friends: Operated) -> None:
     hide_hiv(friends)
     appoint = ("patient", "delegate", "--to", "dora", "--scope", "read", "--until", "9d", "--as", "pia")

@@ -39,13 +39,18 @@ const commitExclusion = ({ me, network, patient }, provision, emergency) =>
  */
 export async function excludeWithDelegates(here, provision, emergency) {
   const { me, patient } = here;
-  const receipt = await commitExclusion(here, provision, emergency);
-  /** @type {{ delegates?: { delegate: string, attested_by: string[] }[] }} */
-  const { delegates = [] } = isAgainstEverybody(provision) ? await get(me, `/v1/people/${patient}`) : {};
-  // Only the patient excludes a guardian. In a chart that she has activated, her account is a delegate.
-  const others = delegates.filter(({ delegate, attested_by: by }) => delegate !== me.did && (patient === me.did || !by.length));
-  if (others.length) await commitExclusion(here, companion(provision, others.map(({ delegate }) => parseDid(delegate))), false);
+  const sent = commitExclusion(here, provision, emergency);
+  // The companion is signed before the first answer, so the outbox has both. Without a connection, it follows.
+  const person = () => get(me, `/v1/people/${patient}`);
+  const [receipt] = await Promise.all([sent, isAgainstEverybody(provision) && person().catch(() => sent.then(person)).then(exclude)]);
   return receipt;
+
+  /** @param {{ delegates?: { delegate: string, attested_by: string[] }[] }} found */
+  async function exclude({ delegates = [] }) {
+    // Only the patient excludes a guardian. In a chart that she has activated, her account is a delegate.
+    const others = delegates.filter(({ delegate, attested_by: by }) => delegate !== me.did && (patient === me.did || !by.length));
+    if (others.length) await commitExclusion(here, companion(provision, others.map(({ delegate }) => parseDid(delegate))), false);
+  }
 }
 
 /**
