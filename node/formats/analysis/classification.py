@@ -68,6 +68,7 @@ _OF_ATTACHMENTS = frozenset({"contentType", "data", "_data", "hash", "size", "ti
 _OF_HL7 = ("http://terminology.hl7.org/", "http://hl7.org/fhir/")
 _STANDARD_LABELS = frozenset(
     {*PURPOSES, "EMP", "UWM", "VIP", "DIA", "DR", "ORG", "PAT", "PHY", "REG", "NOREUSE", "NORDSCLCD", "NORDSLCD"}
+    | {"NORMAL", "UNRESTRICTED"}  # Two levels by their names, which some servers send without a code.
 )
 LABEL_GUESSES = {
     code: f"it has no label and seems to be about {meaning}, so it is labelled {code}"

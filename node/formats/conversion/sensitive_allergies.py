@@ -5,6 +5,7 @@ If the rest is still sensitive, such as an HIV medicine, the allergy stays whole
 says only that there is an allergy.
 """
 
+import re
 from collections.abc import Iterator
 from datetime import MAXYEAR
 
@@ -20,7 +21,7 @@ from node.formats.conversion.excerpts import build_also_sent_excerpt
 from node.formats.conversion.facts import ClinicalFact, Json
 from node.formats.conversion.placeholders import is_no_known_allergy
 from node.formats.fhir.elements import values_at
-from node.summary_definition import DENIAL_CODES
+from node.summary_definition import DENIAL_CODES, DENIAL_PATTERN
 
 UNNAMED_SUBSTANCE = "Substance not named in this entry"
 _ADVICE = "Another entry may name it. Ask the patient about allergies before you prescribe."
@@ -97,6 +98,14 @@ def is_current_allergy(allergy: Json) -> bool:
         *values_at(allergy, "verificationStatus.coding.code"),
     )
     return not any(status in ("inactive", "resolved", "refuted") for status in statuses)
+
+
+def says_only_no_allergy(allergy: Json) -> bool:
+    """Tell whether it says "no known allergy" and nothing else. Some senders name an exception beside that."""
+    names = [*values_at(allergy, "code.text")] or [*values_at(allergy, "code.coding.code")]
+    says_none = any(each in DENIAL_CODES or re.match(DENIAL_PATTERN, str(each), re.IGNORECASE) for each in names)
+    says_more = allergy.get("reaction") or allergy.get("note") or allergy.get("criticality") == "high"
+    return says_none and not says_more
 
 
 def build_stand_in() -> Json:

@@ -329,9 +329,7 @@ class EhrConnector:
             text = f"the EHR sends consent forms or values whose meaning the node does not know ({count})"
             yield report_condition("consent_forms_unknown", text)
         if codes := sorted(filterfalse(self._held.conversion_settings.label_of_code, self._held.doubts.codes())):
-            text = (
-                f"other hospitals' treatments read no records with these local codes: {ascii(codes[:CODES_MAX])[1:-1]}"
-            )
+            text = f"other hospitals' treatments read no records with these codes: {ascii(codes[:CODES_MAX])[1:-1]}"
             yield report_condition("confidentiality_codes_unknown", text)
         if count := self._count_not_ingested():
             text = f"some EHR data could not be ingested ({count})"

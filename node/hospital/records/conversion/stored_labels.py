@@ -17,7 +17,7 @@ from node.hospital.records.ingest.uploads import RecordMetadata, UploadError, ca
 from node.hospital.records.labels.service import LabelKeyUnavailableError
 from node.hospital.records.labels.tags import decode_label_tags
 from node.hospital.records.store.derivation_table import ConversionRoleFlags
-from node.hospital.records.store.doubts import SCAN
+from node.hospital.records.store.doubts import SCAN, VERY_RESTRICTED
 from node.hospital.records.store.held_records import find_label_key
 from node.ledger.contracts.entries import RecordEntry
 from node.ledger.contracts.record_state import load_versions, require_record
@@ -92,7 +92,7 @@ def _find_missing(components: IngestComponents, version: bytes) -> RecordMetadat
         lacks_labels = {*right.sensitivities} - labels - NOT_STRICT
         if lacks_labels or {*right.categories} - {*review.stored.categories}:
             return RecordMetadata(patient=entry.patient, categories=right.categories, sensitivities=right.sensitivities)
-    held.doubts.settle(version, held.conversion_settings.codes_that_mean(labels))
+    held.doubts.settle(version, held.conversion_settings.codes_that_mean(labels) - {VERY_RESTRICTED})
     return None
 
 

@@ -18,6 +18,7 @@ reader learns beside content follows from the same facts (``people.reader_rights
 
 import dataclasses
 from collections.abc import Callable, Iterable, Sequence
+from itertools import starmap
 
 from msgspec.structs import replace
 
@@ -83,6 +84,7 @@ class RecordReleasePolicy:
         is_sensitive: it has a label that a private topic may mean. Only set if there are ``related_charts``.
         is_in_doubt: she may have opted out, or it has the label ``V`` or a code that nobody has mapped.
         is_scan: nobody has checked what it is about. Only set if she hides a topic from somebody.
+        allergies: if it says "no known allergy", the person's allergies with their charts. Only ids and days count.
         told_tags: for each related chart whose hidden topics are known, the tags there of those that it is about.
         is_for_patient_only: she has erased something that it repeats, but a law retains it.
         through_originals: if it was converted from documents or messages, its facts as each of them widens them.
@@ -105,6 +107,7 @@ class RecordReleasePolicy:
     told_tags: tuple[tuple[bytes, tuple[bytes, ...]], ...] = ()
     is_in_doubt: bool = False
     is_scan: bool = False
+    allergies: tuple[tuple[bytes, RecordFacts], ...] = ()
     is_for_patient_only: bool = False
     through_originals: tuple[RecordFacts, ...] = ()
     is_text: bool = False
@@ -266,6 +269,15 @@ def _awaits_a_hospital(policy: RecordReleasePolicy, request: ReleaseRequest) -> 
     return IN_DOUBT if is_waiting else RELEASED
 
 
+def _denies_a_hidden_allergy(policy: RecordReleasePolicy, request: ReleaseRequest) -> str:
+    """A reader from whom she hides an allergy gets no "no known allergy". That is silent, like her exclusion."""
+    if not policy.allergies or _is_the_patient(request):
+        return RELEASED
+    charts = [(replace(policy.entry, patient=chart, tags=()), facts) for chart, facts in policy.allergies]
+    tests = request.exclusion_tests(policy.facts)
+    return _most_open([DENIED if any(starmap(is_excluded, charts)) else RELEASED for is_excluded in tests])
+
+
 _PATIENTS_CHOICES = (_not_permitted, _opted_out, _protected, _excluded_in_another_chart, _awaits_a_hospital)
 
 
@@ -329,6 +341,7 @@ _RULES = (
     _converted_fact_as_copy,
     _text_for_study,
     *_PATIENTS_CHOICES,
+    _denies_a_hidden_allergy,
     _only_by_frozen_account,
     _closed_to_everybody,
     _message_for_another_hospital,

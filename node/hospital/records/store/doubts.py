@@ -46,7 +46,7 @@ class DoubtStore:
                 _extend(self._of_versions, commitment, causes)
                 _extend(self._of_charts, patient, causes)
                 if len(self.codes()) < 20 * CODES_MAX:
-                    _extend(self._codes, ONLY, {*causes} - {SCAN, VERY_RESTRICTED})
+                    _extend(self._codes, ONLY, {*causes} - {SCAN})
 
     def settle(self, record: bytes, causes: Collection[str]) -> None:
         """End some causes, in all versions of a record."""
@@ -113,7 +113,7 @@ _CODES = ValueFamily(
     "local confidentiality codes",
     SINGLE,
     frozenset[str],
-    content="the confidentiality codes of stored records that no standard has",
+    content="the local confidentiality codes of stored records, and `V`",
     on_damage="rebuild",
     at_merger=_UNION,
     at_forget=NO_NAMES,

@@ -10,7 +10,9 @@ from node.hospital.records.ingest.planner import IngestItem
 from node.hospital.records.ingest.request import IMPORT, IngestEntry, IngestOptions
 from node.hospital.records.ingest.service import IngestService
 from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.store.derivation_table import iter_chart_versions
 from node.settings.config import EhrSettings
+from tests.support.clinical_files import ccd
 from tests.support.hospitals import content_of
 from tests.support.provisions import provision
 from tests.support.two_ehrs import ALLERGY, DIAGNOSIS, ELI, in_region
@@ -78,11 +80,11 @@ async def test_a_code_withholds_all_but_allergies_from_other_hospitals_until_she
 @in_region
 async def test_standard_codes_withhold_nothing(north, south):
     await admit(north, south)
-    for code in ("R", "N", "PSY", "VIP", "HTEST"):
+    for code in ("R", "N", "PSY", "VIP", "HTEST", "Normal"):
         north.put_fact("101", code, DIAGNOSIS, **labelled(code))
     await add_gout(north, "PATRPT", system="http://terminology.hl7.org/CodeSystem/v3-ObservationValue")
 
-    assert await south.see("901", DIAGNOSIS) == ["Asthma", "Gout", "HTEST", "N", "PSY", "R", "VIP"]
+    assert await south.see("901", DIAGNOSIS) == ["Asthma", "Gout", "HTEST", "N", "Normal", "PSY", "R", "VIP"]
     assert "confidentiality_codes_unknown" not in conditions_of(north)
 
 
@@ -97,6 +99,22 @@ async def test_the_operators_task_outlasts_a_start_and_a_harmless_code_opens_its
     start(north, confidentiality_codes={"sens": "N"})
 
     assert await south.see("901", DIAGNOSIS) == ["Asthma", "Gout"]
+    assert "confidentiality_codes_unknown" not in conditions_of(north)
+
+
+@pytest.mark.parametrize(
+    ("codes", "last"), [({"V": "V"}, GAP), ({"V": "R"}, "Gout"), ({"V": "R", "SENS": "V"}, GAP), ({"V": "N"}, GAP)]
+)
+@in_region
+async def test_very_restricted_is_a_task_until_the_operator_confirms_or_lowers_it(north, south, codes, last):
+    await admit(north, south)
+    await add_gout(north, "V")
+    assert "confidentiality_codes_unknown" in conditions_of(north)
+
+    start(north, confidentiality_codes=codes)
+    await convert_stored(north)
+
+    assert await south.see("901", DIAGNOSIS) == ["Asthma", last]
     assert "confidentiality_codes_unknown" not in conditions_of(north)
 
 
@@ -116,6 +134,24 @@ async def test_a_code_that_is_mapped_to_a_topic_labels_stored_and_new_records(no
     await north.report("A08", "101")
 
     assert await south.see("901", DIAGNOSIS) == found
+
+
+@in_region
+async def test_a_very_restricted_summary_does_not_withhold_the_texts_of_the_next_one(north, south):
+    ada = await admit(north, south)
+    for level, day, text in (("V", "20250101", "Lives in a shelter"), ("N", "20260101", "Walks daily")):
+        content = ccd(("29762-2", f"<text>{text}</text>"), own_id=level, day=day, level=level)
+        about = RecordMetadata(patient=ada.key, categories=())
+        item = IngestItem(content=content, resource=None, facts=NO_IDENTITY_KEYS, about=about, is_unclassified=True)
+        await IngestService(north.node.ingest_components).ingest([IngestEntry(item, IMPORT, converts=True)])
+        await convert_stored(north)
+
+    await north.region.settle()
+    gateway = await south.gateway()
+    versions = map(IdKind.RECORD.id, iter_chart_versions(north.region.chain.kept.state, ada.key))
+    answers = [await gateway.send("ito", "GET", f"/Binary/{each}") for each in versions]
+    texts = [each.text for each in answers if each.is_success]
+    assert [sum(words in each for each in texts) for words in ("shelter", "Walks daily")] == [0, 2]
 
 
 async def send_result(north, confidentiality="", code="LAB473"):
@@ -278,3 +314,18 @@ async def test_an_emergency_reads_all_that_is_in_doubt(north, south):
     assert north.region.chain.do("access.emergency", emergency, [ELI], "south").code == "ok"
 
     assert len((await south.list_records(ada.key))["records"]) >= 5
+
+
+@in_region
+async def test_the_own_hospitals_no_known_allergy_does_not_stand_where_she_hides_an_allergy_elsewhere(north, south):
+    ada = await admit(north, south)
+    south.put_fact("901", "No known allergies")
+    await south.report("A08", "901")
+    assert await south.see("901") == ["No known allergies", "Penicillin"]
+    records = (await north.list_records(ada.key))["records"]
+    hidden = [IdKind.RECORD.parse(each["record"]) for each in records if each["category"] == "allergy"]
+
+    rule = provision("deny", records=(*hidden,))
+    assert north.region.chain.do("consent.exclude", Exclude(rule, False), [ada], "north").code == "ok"
+
+    assert await south.see("901") == []

@@ -7,7 +7,7 @@ from unittest.mock import patch
 import pytest
 from starlette.datastructures import Headers
 
-from caretrace.protocol.consent import Exclude, Revoke
+from caretrace.protocol.consent import Exclude, Period, Revoke
 from caretrace.protocol.ids import IdKind
 from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
 from node.formats.conversion import cda, hl7_messages
@@ -364,3 +364,26 @@ async def test_a_stand_in_that_its_hospital_may_not_add_is_a_gap_for_every_reade
         assert await gaps() == ["source.copying"]
     await town.start_workers()
     assert await town.search(ALLERGY, guest.key) == [UNNAMED_SUBSTANCE]
+
+
+NONE_KNOWN = {
+    "FHIR": fhir_allergy("NKDA", id="none-known", recordedDate="2026-03-01"),
+    "message": hl7_message("ADT^A60", f"IAM|1|DA|^NKA{'|' * 10}20260301"),
+    "document": ccd(("48765-2", cda_allergy("No known allergies"))),
+}
+
+
+@pytest.mark.parametrize("kind", NONE_KNOWN)
+@pytest.mark.parametrize("how", ["id", "days"])
+async def test_no_known_allergy_does_not_stand_where_an_allergy_is_hidden(town, kind, how):
+    hidden = await town.ingest(fhir_allergy())
+    await town.ingest(NONE_KNOWN[kind])
+    await town.ingest(fhir_allergy("NKDA", id="but", recordedDate="2026-03-02", note=[{"text": "Latex: anaphylaxis"}]))
+    town.exclude(days=Period(20190101, 20191231))
+    town.exclude(records=(await town.ingest(b"The wound has healed."),))
+    assert len(await town.search(ALLERGY)) == 3
+
+    town.exclude(**{"records": (hidden,)} if how == "id" else {"days": Period(20200101, 20200131)})
+
+    found, _ = await town.resources(ALLERGY)
+    assert [each["note"][0]["text"] for each in found] == ["Latex: anaphylaxis"]
