@@ -12,8 +12,7 @@ the MRN where it was made, and each decision reads the whole group. Permissions 
 """
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
-from typing import NamedTuple
+from dataclasses import dataclass, field, replace
 
 from caretrace.protocol.declaring import StateReader
 from node.formats.fhir.mrn import is_resource_id
@@ -28,7 +27,8 @@ BY_MERGE = "a merge in the EHR"
 """Marks a link that only records what another hospital was told about a merged chart."""
 
 
-class RelatedCharts(NamedTuple):
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RelatedCharts:
     """The other charts whose exclusions apply to a chart: ``linked`` by the person, or ``possible``.
 
     ``unanswered`` are the hospitals that may know of more. ``moved`` is as in ``StoredChartRelations``.
@@ -45,9 +45,17 @@ class RelatedCharts(NamedTuple):
     has_lost_charts: bool = False
     merged: tuple[bytes, ...] = ()
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether the chart stands alone, and nobody may yet find another."""
+        return self == _NO_CHARTS
+
     def is_still_asking(self, state: StateReader, member: str) -> bool:
         """Tell whether a reader's hospital may yet find a chart with a private topic."""
         return any(are_same_member(member, hospital, state) for hospital in self.still_asking)
+
+
+_NO_CHARTS = RelatedCharts()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -113,7 +121,7 @@ def _read_person(store: ChartRelationStore, state: StateReader, chart: bytes) ->
         possible=tuple(possible),
         emptied_with=tuple(each.chart for each in links if each.is_emptied_duplicate),
         auditable=tuple(each for each in auditable if is_unclaimed_patient(state, each)),
-        restricting=related._replace(merged=tuple(each for each in merged if each in (*linked, *related.possible))),
+        restricting=replace(related, merged=tuple(each for each in merged if each in (*linked, *related.possible))),
     )
 
 
@@ -221,4 +229,10 @@ def _restricting_charts(
     waiting = (PEOPLE.get(state, match) for match in matches if match in store.relations(match).named_matches)
     still_asking = frozenset(patient.member for patient in waiting if patient)
     possible = {each for candidate in candidates for each in store.linked(state, candidate)[0]}
-    return RelatedCharts(linked, tuple(sorted(possible - {chart, *linked})), unanswered, own.moved, still_asking)
+    return RelatedCharts(
+        linked=linked,
+        possible=tuple(sorted(possible - {chart, *linked})),
+        unanswered=unanswered,
+        moved=own.moved,
+        still_asking=still_asking,
+    )

@@ -249,7 +249,7 @@ def _protected(policy: RecordReleasePolicy, request: ReleaseRequest) -> str:
 
 def _excluded_in_another_chart(policy: RecordReleasePolicy, request: ReleaseRequest) -> str:
     """An exclusion is the person's, so it applies in all her charts (docs/adr/0079)."""
-    if not any(policy.related_charts) or _is_the_patient(request):
+    if policy.related_charts.is_empty or _is_the_patient(request):
         return RELEASED
     remaining = _after_opt_out(policy, _after_protection(policy, request))
     tests = remaining.exclusion_tests(policy.facts)
