@@ -7,6 +7,7 @@ import pytest
 import trio
 
 from caretrace.protocol.consent import Exclude, Grant, Provision
+from node.formats.conversion.sensitive_allergies import UNNAMED_SUBSTANCE
 from node.formats.fhir.mrn import DESK_SYSTEM
 from node.formats.fhir.patient_matching import traits_of
 from node.hospital.ehr.fhir.client import EhrClient
@@ -281,7 +282,10 @@ async def test_an_allergy_has_the_labels_of_its_stay_from_the_first_moment(town,
 
     await town.source.pulls.pull(PIA.key, [ALLERGY])
 
-    assert await town.texts(ALLERGY) == ["Penicillin"]
+    found, gaps = await town.search(ALLERGY)
+    assert ([each["code"]["text"] for each in found], gaps) == (["Penicillin"], ["source.copying"])
+    await town.north.conversions.step()
+    assert await town.texts(ALLERGY) == ["Penicillin", UNNAMED_SUBSTANCE]
     assert f"{ALLERGY}/a2" in (await town.source.progress.copies(PIA.key)).entries
 
 
