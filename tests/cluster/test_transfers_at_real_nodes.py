@@ -71,6 +71,15 @@ def test_the_desk_confirms_a_transfer_and_the_physician_sees_both_hospitals_alle
         assert physician.run("return document.querySelector('#gaps').hidden")
     assert "the matched chart at north" in town.run("access", "list", "--patient", "901", "--node", "south").stderr
 
+    town.ask("patient", "object", "101", *NORTH)
+    with browsing() as physician:
+        why = ("--reason", "OVRER", "--words", "collapsed at home", "--as", "ben", "--node", "south")
+        until(lambda: "opted out at north" in town.run("access", "emergency", "--patient", chart, *why).stdout)
+        sign_in(physician, town.place("south").web, town, "ben")
+        physician.run("location.hash = arguments[0]", f"#patient/{chart}")
+        assert "Open without consent" not in physician.see("#other-files", "has opted out there")
+        check(physician)
+
 
 def test_the_operator_finds_a_message_and_its_sender_by_command_and_on_the_page(town, ports):
     message = b"MSH|^~\\&|PAS|NORTH|||||ADT^A08|4711|P|2.5\rPID|1||301||Holm^Eva||19700304|F"

@@ -208,10 +208,12 @@ def _with_linked_charts(session: Session, result: CommandResult) -> CommandResul
     except CareTraceError as error:
         # The emergency is open, so an error here must not look as if it had failed.
         return replace(result, text=f"{result.text}\n\nUnknown whether the patient has other charts: {error.message}")
-    lines = [f"{each.patient} at {each.member}" for each in found.linked]
+    lines = [f"{each.patient} at {each.member}" for each in found.linked if not each.opted_out]
     text = result.text
     if lines:
         text += f"\n\n{_OTHER_CHARTS}\n" + "\n".join(lines)
+    if closed := ", ".join(each.member for each in found.linked if each.opted_out):
+        text += f"\n\nThe patient has opted out at {closed}. No emergency opens that chart: call about allergies."
     if found.unanswered:
         text += f"\n\nUnknown whether the patient has other charts: {', '.join(found.unanswered)} did not answer."
     return replace(result, fields=result.fields | msgspec.to_builtins(found), text=text)

@@ -19,6 +19,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.people.name_requests import REQUEST_TIMEOUT_S
 from node.hospital.people.reader_rights import visible_matches
+from node.hospital.people.received_notices import ReceivedNoticeStore
 from node.ledger.contracts.emergency import CASES, EmergencyEntry, emergency_permits_reads
 from node.ledger.contracts.entries import PEOPLE, is_member_or_successor, latest_successor_or_self
 from node.ledger.contracts.people import LINKS, IdentityLinkEntry
@@ -63,8 +64,9 @@ class LinkedChartFinder:
     matches = RequiredHook[Callable[[bytes], list[bytes]]]()
     """Returns the charts that the master patient index has matched with one. It blocks."""
 
-    def __init__(self, context: MemberContext, relations: ChartRelationStore) -> None:
+    def __init__(self, context: MemberContext, relations: ChartRelationStore, notices: ReceivedNoticeStore) -> None:
         self._context = context
+        self._notices = notices
         self._relations = relations
 
     async def find(self, emergency_id: bytes, entry: EmergencyEntry) -> tuple[list[bytes], list[str]]:
@@ -80,6 +82,10 @@ class LinkedChartFinder:
             self._context.peers, hospital, LinkedChartsRequest(emergency_id, entry.height)
         )
         return list(dict.fromkeys([*found, *(others or ())])), [hospital] if others is None else []
+
+    async def has_opted_out(self, chart: bytes) -> bool:
+        """Tell whether another emergency would be in vain, as far as this hospital was told."""
+        return await in_thread(self._notices.is_closed_by_opt_out, chart, reads_only=True)
 
     @LINKED_SERVICE.handler
     async def on_request(self, peer: str, request: LinkedChartsRequest) -> tuple[bytes, ...] | None:

@@ -118,6 +118,10 @@ class ReceivedNoticeStore:
         """Tell whether a person has opted out at the hospital of a verified match."""
         return any(each.has_opted_out for each in self.about(person))
 
+    def is_closed_by_opt_out(self, chart: bytes) -> bool:
+        """Tell whether a chart's own hospital states an opt-out. What this hospital's desk decides ends none there."""
+        return any(each.notice.opted_out_ms for each in self._rows.get(chart) or ())
+
     def unseen_deaths(self) -> Iterator[ReceivedNotice]:
         """Yield the deaths about which the desk has not decided."""
         return (each for row in self._rows.values() for each in row if each.has_died and not each.is_death_seen)

@@ -248,7 +248,8 @@ function productsWithoutRecords(file) {
 /** The patient's linked files, which an emergency does not open. They are added when known: allergies must not wait. */
 function otherFiles({ names }, others, cases) {
   const place = h('div', { class: 'card alarm stack part', id: 'other-files', role: 'alert', hidden: true });
-  function fileLine({ patient, member }) {
+  function fileLine({ patient, member, opted_out: hasOptedOut }) {
+    if (hasOptedOut) return h('p', {}, words('patient.otherFileOptedOut', { hospital: names.hospital(member) }));
     const [page, label] = cases.some((each) => each.patient === patient && each.permits) ? ['patient', 'patient.show'] : ['glass', 'patient.breakGlass'];
     return h('p', {}, words('patient.otherFile', { hospital: names.hospital(member) }), ' ',
       h('a', { class: 'no-print', href: `#${page}/${encodeURIComponent(patient)}` }, words(label)));

@@ -108,6 +108,27 @@ async def test_a_received_opt_out_ends(north, south, end):
 
 
 @in_region
+async def test_an_emergency_learns_that_a_second_one_is_in_vain_only_while_she_has_opted_out_there(north, south):
+    await match(north, south)
+    said = [{"name": "reason", "valueCode": "OVRER"}, {"name": "words", "valueString": "found unconscious"}]
+    gateway = await south.gateway()
+    (found,) = (await gateway.ask("ito", "GET", "/Patient", params={"identifier": f"{south.system}|901"}))["entry"]
+    path = f"/Patient/{found['resource']['id']}/$break-the-glass"
+    await gateway.ask("ito", "POST", path, 201, json={"resourceType": "Parameters", "parameter": said})
+    (emergency,) = (await south.desk(f"/v1/cases?patient={encode_did(south.chart('901'))}"))["cases"]
+    other_chart = {"patient": encode_did(north.chart("101")), "member": "north"}
+
+    async def linked():
+        return (await south.desk(f"/v1/cases/{emergency['case']}/linked"))["linked"]
+
+    assert await linked() == [other_chart]
+    await opt_out(north, "101")
+    assert await linked() == [other_chart | {"opted_out": True}]
+    await opt_out(north, "101", is_withdrawn=True)
+    assert await linked() == [other_chart]
+
+
+@in_region
 async def test_a_hospital_that_was_down_learns_of_the_opt_out_also_after_the_senders_restart(north, south):
     await match(north, south)
     del north.region.nodes["south"]
