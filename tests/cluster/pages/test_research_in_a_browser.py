@@ -33,7 +33,8 @@ def joined(network):
     return {each["study"] for each in shown["studies"]}
 
 
-def open_page(phone):
+def open_page(network, phone):
+    network.settle()  # The page loads once, and her hospital may not be the one that got the last command.
     phone.press("nav a", "Sharing")
     phone.press("a", "Research")
     phone.see("#research-facts", "may recognise you")
@@ -52,7 +53,7 @@ def test_a_patient_joins_by_three_answers_sees_the_export_and_withdraws(network,
     with browsing() as phone:
         # Another hospital's node cannot open her rule, so the page must do it.
         sign_in(phone, pages["east"], network, "hedda")
-        open_page(phone)
+        open_page(network, phone)
         phone.see(".none", "You take part in no study")
         phone.press("label", "Yes, for medical research")
         phone.press("label", "No, only studies without profit")
@@ -66,7 +67,7 @@ def test_a_patient_joins_by_three_answers_sees_the_export_and_withdraws(network,
         phone.press("nav a", "Activity")
         row = open_row(phone, "[data-came=exported]", "May have received")
         assert "got your records for a study" in row
-        open_page(phone)
+        open_page(network, phone)
         phone.see(f"[data-study={study}] .received", "It has received your records")
         phone.press("label", "Yes, those too")
         save(phone)
@@ -85,7 +86,7 @@ def test_a_patient_joins_by_three_answers_sees_the_export_and_withdraws(network,
         assert [line.get("study") for line in lines if line["action"] == "withdraw-from-study"] == [None, study]
 
         network.ask(*f"consent grant --to {named} --purpose HRESCH --with-names --as hedda --node north".split())
-        open_page(phone)
+        open_page(network, phone)
         phone.see(f"[data-study={named}]", "with your name")
         phone.press("[name=use][value=none]")
         save(phone, "No study may use your records now")
@@ -97,7 +98,7 @@ def test_a_patient_joins_by_three_answers_sees_the_export_and_withdraws(network,
 
         chosen = [approved_on(network), approved_on(network)]
         for each in chosen:
-            join(phone, each)
+            join(network, phone, each)
             phone.see(f"#leave-{each}")
         phone.see("#research", "one by one")
         assert joined(network) == set(chosen)
@@ -111,15 +112,14 @@ def test_a_patient_joins_by_three_answers_sees_the_export_and_withdraws(network,
 
 def assert_not_shown(network, phone, study):
     offered = approved_on(network)
-    network.settle()
-    open_page(phone)
+    open_page(network, phone)
     phone.press("#open-studies summary")
     phone.see(f"#join-{offered}")
     assert phone.run(f"return document.querySelectorAll('[data-study={study}]').length") == 0
 
 
-def join(phone, study):
-    open_page(phone)
+def join(network, phone, study):
+    open_page(network, phone)
     phone.press("#open-studies summary")
     check(phone)
     phone.press(f"#join-{study}")
@@ -132,7 +132,7 @@ def test_a_guardian_consents_to_one_study_for_the_child_alone(network, tmp_path)
     with browsing() as phone:
         sign_in(phone, pages_of(network), network, "gerd")
         act_for(phone, "Person")
-        join(phone, study)
+        join(network, phone, study)
         phone.see(f"[data-study={study}]", "This study has a consent")
         check(phone)
         (consent,) = network.ask("consent", "list", "--patient", "kim", "--node", "north")["consents"]
@@ -156,7 +156,7 @@ def test_under_version_7_she_takes_part_by_consent_leaves_rejoins_and_is_asked_a
             return network.ask("study", "enrolled", study, "--patient", "hedda", "--node", "north")["takes_part"]
 
         def take_part(*, is_asked_again=False):
-            open_page(phone)
+            open_page(network, phone)
             if not is_asked_again:
                 phone.press("#open-studies summary")
             phone.see(f"[data-study={study}]" if is_asked_again else "#open-studies", "All hospitals will see")

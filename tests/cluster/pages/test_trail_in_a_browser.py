@@ -156,7 +156,7 @@ def act_for_her(phone: Browser, network: RunningNetwork, page: str) -> None:
     phone.press("a", "People I act for")
     phone.press(".act-for")
     phone.see("#acts")
-    phone.run("location.reload()")
+    phone.reload()
     phone.see("[data-came=read]", "South Hospital")
     phone.see("#checked.passed", "CareTrace log verified")
     # South fetches north's log with the delegate's pass.
@@ -178,7 +178,7 @@ def hide_from_him(phone: Browser, network: RunningNetwork, her_page: str, record
     network.ask("consent", "end-exclusion", other, "--as", "tim", "--node", "south")
     network.settle()
 
-    phone.run("location.reload()")
+    phone.reload()
     phone.see("#withheld", "Some records may be hidden from you")
     assert phone.run("return document.querySelectorAll('[data-came=read], [data-came=ehr], .alarm').length") == 0
 
