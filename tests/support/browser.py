@@ -29,6 +29,10 @@ _NO_ANIMATIONS = """{
     sheet.replaceSync('*, ::before, ::after { animation: none !important; }');
     document.adoptedStyleSheets.push(sheet);
     }"""
+# Scripts of tests get a module of the open page by its path in ``node/web``.
+_IMPORT_OWN = """
+    const importOwn = (path) => import(new URL(`..${path}`, document.querySelector('script[src$="/app.js"]').src));
+    """
 # While the next page loads, the one before it is still shown. Only the message there is not about to be replaced.
 _FIND = """
     const found = [...document.querySelectorAll(arguments[0])]
@@ -119,11 +123,11 @@ class Browser:
 
     def run(self, script: str, *arguments: Any) -> Any:
         """What a script in the page returns."""
-        return self._ask("/execute/sync", script=script, args=arguments)
+        return self._ask("/execute/sync", script=_IMPORT_OWN + script, args=arguments)
 
     def run_until_done(self, script: str, *arguments: Any) -> Any:
         """What a script hands to its last argument."""
-        return self._ask("/execute/async", script=script, args=arguments)
+        return self._ask("/execute/async", script=_IMPORT_OWN + script, args=arguments)
 
     def allow_long_scripts(self) -> None:
         """Wait for each script for as long as it takes."""

@@ -1,21 +1,30 @@
-"""Serves the web pages: the files of ``node/web``, unchanged, to anybody.
+"""Serves the web pages: the files of ``node/web``, to anybody.
 
 They contain nothing of this node, and use the same routes as other clients. The page signs in the browser, with a key
 that never leaves it.
+
+Browsers ask for the HTML on each visit. It names all other files under ``/files/DIGEST/``, where the digest covers them
+all. So these never change, and browsers keep them. No other digest is served. Each response names the current one, so
+an open page learns of an upgrade (``js/node.js``).
 """
 
 import gzip
+import re
 from functools import cache, cached_property
 from hashlib import sha256
 from pathlib import Path
 
-from starlette.datastructures import Headers
+from starlette.datastructures import Headers, MutableHeaders
 from starlette.middleware.gzip import GZipMiddleware
 from starlette.responses import Response
-from starlette.types import ASGIApp, Receive, Scope, Send
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 FOLDER = Path(__file__).resolve().parents[2] / "web"
-FIRST = "/index.html"
+DIGEST_HEADER = "caretrace-pages"
+_LASTING = "/files/"
+# An installed app knows its manifest and icon by their addresses, so these stay.
+_OF_APP = ("/manifest.json", "/icon.svg")
+_NAMED_FILE = re.compile(rb'(?<==")(?=/[^"]+\.(?:css|js|svg)")')
 _MEDIA_TYPES = {
     ".css": "text/css; charset=utf-8",
     ".html": "text/html; charset=utf-8",
@@ -51,24 +60,42 @@ HEADERS = {
 class _File:
     """A file of the pages. It is compressed at the first request, because a node must start quickly."""
 
-    def __init__(self, path: Path) -> None:
-        self.content = path.read_bytes()
-        self.tag = f'"{sha256(self.content).hexdigest()[:32]}"'
-        self.media_type = _MEDIA_TYPES[path.suffix]
-        self._level = 1 if path.suffix == ".wasm" else 9  # That file is large, and other requests wait meanwhile.
+    def __init__(self, name: str, content: bytes) -> None:
+        suffix = Path(name).suffix
+        self.content = content
+        self.tag = f'"{sha256(content).hexdigest()[:32]}"'
+        self.media_type = _MEDIA_TYPES[suffix]
+        self._level = 1 if suffix == ".wasm" else 9  # That file is large, and other requests wait meanwhile.
 
     @cached_property
     def compressed(self) -> bytes:
         return gzip.compress(self.content, self._level, mtime=0)
 
 
+class WebFiles:
+    """The files of a folder by the paths at which they are served, and their digest. Requests can reach no others."""
+
+    def __init__(self, folder: Path) -> None:
+        paths = (path for path in sorted(folder.rglob("*")) if path.suffix in _MEDIA_TYPES)
+        named = {f"/{path.relative_to(folder).as_posix()}": path for path in paths}
+        files = {name: _File(name, path.read_bytes()) for name, path in named.items() if name not in _LEFT_OUT}
+        # Browsers keep a file together with its headers, so the digest covers those too.
+        covered = (HEADERS, _READER_POLICY, {name: file.tag for name, file in files.items()})
+        self.digest = sha256(repr(covered).encode()).hexdigest()[:16]
+        prefix = _LASTING + self.digest
+        self.by_path = {name: files[name] for name in _OF_APP}
+        for name, file in files.items():
+            if name.endswith(".html"):
+                self.by_path[name] = _File(name, _NAMED_FILE.sub(prefix.encode(), file.content))
+            else:
+                self.by_path[prefix + name] = file
+        self.by_path["/"] = self.by_path["/index.html"]
+
+
 @cache
-def _files() -> dict[str, _File]:
-    """Read all files once for both servers of a node; requests can reach no others."""
-    found = (path for path in sorted(FOLDER.rglob("*")) if path.suffix in _MEDIA_TYPES)
-    files = {f"/{path.relative_to(FOLDER).as_posix()}": _File(path) for path in found}
-    served = {name: file for name, file in files.items() if name not in _LEFT_OUT}
-    return served | {"/": served[FIRST]}
+def web_files() -> WebFiles:
+    """Read this release's files, once for all servers of a process."""
+    return WebFiles(FOLDER)
 
 
 class WebPagesMiddleware:
@@ -77,18 +104,23 @@ class WebPagesMiddleware:
     def __init__(self, app: ASGIApp) -> None:
         """Serve the pages in front of ``app``."""
         self._app = app
-        self._files = _files()
+        self._files = web_files()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Respond with the file at this path, if there is one."""
-        file = self._files.get(scope["path"]) if scope["type"] == "http" else None
-        if file is None or scope["method"] not in ("GET", "HEAD"):
-            await self._app(scope, receive, send)
-            return
-        response = _answer(file, Headers(scope=scope))
-        if scope["path"] == _READER:
-            response.headers["content-security-policy"] = _READER_POLICY
-        await response(scope, receive, send)
+
+        async def marking(message: Message) -> None:
+            if message["type"] == "http.response.start":
+                MutableHeaders(scope=message)[DIGEST_HEADER] = self._files.digest
+            await send(message)
+
+        responder = self._app
+        if scope["type"] == "http" and scope["method"] in ("GET", "HEAD"):
+            if file := self._files.by_path.get(scope["path"]):
+                responder = _answer(file, scope["path"], Headers(scope=scope))
+            elif scope["path"].startswith(_LASTING):
+                responder = Response(status_code=404, headers=HEADERS)
+        await responder(scope, receive, marking)
 
 
 class ListCompressionMiddleware:
@@ -107,8 +139,12 @@ class ListCompressionMiddleware:
         await (self._compressing if is_list else self._app)(scope, receive, send)
 
 
-def _answer(file: _File, request_headers: Headers) -> Response:
+def _answer(file: _File, path: str, request_headers: Headers) -> Response:
     headers = {**HEADERS, "etag": file.tag}
+    if path.startswith(_LASTING):
+        headers["cache-control"] = "max-age=31536000, immutable"
+    if path.endswith(_READER):
+        headers["content-security-policy"] = _READER_POLICY
     if file.tag in request_headers.get("if-none-match", ""):
         return Response(status_code=304, headers=headers)
     if "gzip" not in request_headers.get("accept-encoding", ""):

@@ -62,7 +62,7 @@ from node.servers.api.middleware import AccessControlMiddleware, Authenticator
 from node.servers.api.responses import ProblemError, json_response
 from node.servers.api.routes import OFFICE_HEADER, DisclosureLevel, Route, RouteTable, route, routes_of
 from node.servers.api.security_log import SecurityLog
-from node.servers.api.web_pages import FOLDER, HEADERS, WebPagesMiddleware
+from node.servers.api.web_pages import DIGEST_HEADER, HEADERS, WebPagesMiddleware, web_files
 from node.servers.gateway.reports import ClientHealth
 from node.servers.gateway.token_socket import NodeResponse, TokenSocketClient, decode_response, response_to_problem
 from node.settings.config import without_default_port
@@ -160,6 +160,7 @@ class StaffPagesMiddleware(Authenticator):
     async def _answer(self, scope: Scope, receive: Receive, send: Send) -> None:
         response = await self._handlers[scope["declared"]](Request(scope, receive), scope["openid_client"])
         response.headers.update({**_OF_ANSWERS, **(HEADERS if scope["path"] == "/" else {})})
+        response.headers[DIGEST_HEADER] = web_files().digest  # The node may run another release.
         await response(scope, receive, send)
 
     async def _current_client(self, *, asks_again: bool) -> OpenIdClient | None:
@@ -176,7 +177,7 @@ class StaffPagesMiddleware(Authenticator):
     @route("GET /", reveals=DisclosureLevel.NETWORK, anybody=True)
     async def _page(self, _: Request, client: OpenIdClient) -> Response:
         """Return the page of ``caretrace web``, marked with the address at which people log in."""
-        page = await trio.Path(FOLDER / "staff.html").read_text("utf-8")
+        page = web_files().by_path["/staff.html"].content.decode()
         origins = " ".join(without_default_port(each.lower().rstrip("/")) for each in client.pages.launch_origins)
         # ``node/web/pages`` reads these: ``app.js``, ``launch.js`` and ``staff/session.js``.
         attributes = f'data-login="{client.pages.url}/login" data-launch-origins="{origins}"'

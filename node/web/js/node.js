@@ -25,6 +25,11 @@ let tellBehind = () => {};
 /** Have somebody told the time of the node's newest block, with each response of a node that may be behind. */
 export const whenBehind = (tell) => { tellBehind = tell; };
 
+const ownDigest = /\/files\/(\w+)\//.exec(import.meta.url)?.[1];
+let servedDigest = ownDigest;
+/** Whether the newest response came from a release with other pages than these (`node/servers/api/web_pages.py`). */
+export const isUpgraded = () => servedDigest !== ownDigest;
+
 /** Take the time from the node's answer: what is signed has to be of now, and the clock of a phone may be wrong. */
 async function reachOpen(path) {
   const before = Date.now();
@@ -46,6 +51,7 @@ async function reach(path, options) {
   const answer = await fetch(path, { credentials: 'same-origin', redirect: 'error', ...options }).catch(() => null);
   if (!answer) throw new Trouble('node.unreachable', `no answer to ${path.split('?')[0]}`);
   setCutOff(false);
+  servedDigest = answer.headers.get('caretrace-pages') ?? servedDigest;
   const times = answer.headers.get('caretrace-time')?.split(' ').map(Number);
   if (times) [aheadS, ledgerS] = [times[0] - Math.floor(Date.now() / 1000), times[1]];
   const knownUntil = answer.headers.get('caretrace-known-until');

@@ -2,7 +2,7 @@
 import { prepareZXingModule, readBarcodes } from '../vendor/zxing-wasm/reader/index.js';
 
 // Without this the library fetches its compiled part from somebody else's server.
-prepareZXingModule({ overrides: { locateFile: (name) => `/vendor/zxing-wasm/reader/${name}` } });
+prepareZXingModule({ overrides: { locateFile: (name) => new URL(`../vendor/zxing-wasm/reader/${name}`, import.meta.url).href } });
 
 onmessage = async ({ data }) => {
   const [found] = await readBarcodes(data, { formats: ['DataMatrix', 'QRCode'], maxNumberOfSymbols: 1 }).catch(() => []);

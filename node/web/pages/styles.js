@@ -6,11 +6,11 @@ const sheets = new Map();
 
 /**
  * Add a style sheet to the page, once. After a failure, the next call tries again.
- * @param {string} address
+ * @param {string} address its path in `node/web`
  */
 export function loadStyle(address) {
   const loading = sheets.get(address) ?? new Promise((resolve, reject) => {
-    const link = Object.assign(document.createElement('link'), { rel: 'stylesheet', href: address });
+    const link = Object.assign(document.createElement('link'), { rel: 'stylesheet', href: new URL(`..${address}`, import.meta.url).href });
     link.addEventListener('load', resolve);
     link.addEventListener('error', () => {
       sheets.delete(address);

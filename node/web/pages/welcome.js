@@ -13,7 +13,7 @@ export async function show(here) {
   return html`
     <div class="welcome stack">
       <div class="tight">
-        <img src="/icon.svg" alt="" width="56" height="56">
+        <img src=${new URL('../icon.svg', import.meta.url).href} alt="" width="56" height="56">
         <h1>${names.hospital(hospitals.member)}</h1>
         <p class="promise">${words('welcome.title')}</p>
       </div>

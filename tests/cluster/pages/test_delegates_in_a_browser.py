@@ -14,7 +14,7 @@ SAID = "Collapsed in the waiting room, could not speak"
 NO_LONGER = r"status of 40[034] |ERR_INTERNET_DISCONNECTED"
 KEPT_IN_DATABASE = """
     const done = arguments[0];
-    import('/js/keyring.js').then(({ kept }) => kept())
+    importOwn('/js/keyring.js').then(({ kept }) => kept())
         .then(([me, names]) => done([me?.did ?? null, [...names ?? []]]))"""
 HAS_UNFINISHED_STOP = "return Object.keys(localStorage).some((each) => each.startsWith('caretrace.unfinished.'))"
 AS_THE_OLD_RELEASE = """

@@ -45,7 +45,7 @@ SCANNER = """
       const event = new KeyboardEvent('keydown', { ...key, bubbles: true, cancelable: true });
       if (document.activeElement.dispatchEvent(event) && key.key.length === 1) field.value += key.key;
     }"""
-EVERY_SIGN = "import('/js/wedge.js').then(({ EVERY_SIGN }) => arguments[0](EVERY_SIGN))"
+EVERY_SIGN = "importOwn('/js/wedge.js').then(({ EVERY_SIGN }) => arguments[0](EVERY_SIGN))"
 # A person takes longer for the next key than a scanner that ends with two Enters.
 PAUSE = "setTimeout(arguments[0], 1100)"
 

@@ -1,7 +1,12 @@
 """The web pages say what to do when a device, a browser, a key or the connection is not as it should be."""
 
+import shutil
+from dataclasses import replace
+from pathlib import Path
+
 import pytest
 
+from node.servers.api.web_pages import FOLDER
 from tests.support.browser import Browser, browsing
 from tests.support.fixtures.pages_in_a_browser_fixtures import check
 from tests.support.fixtures.pages_when_things_go_wrong_fixtures import choose_key, sign_in
@@ -54,6 +59,13 @@ KEEPS_NOTHING = """
     Object.defineProperty(window, 'localStorage', { get: refuse });"""
 KEEPS_NO_KEYS = """
     IDBObjectStore.prototype.put = () => { throw new DOMException('It could not be cloned.', 'DataCloneError'); };"""
+SCRIPT = "return document.querySelector('script[type=module]')?.src"
+OTHER_RELEASE = """
+import pathlib, sys
+if "start" in sys.orig_argv:
+    from node.servers.api import web_pages
+    web_pages.FOLDER = pathlib.Path(__file__).with_name("web")
+"""
 
 
 @pytest.fixture(scope="module")
@@ -285,3 +297,30 @@ def test_who_has_replaced_their_key_can_still_sign_out_of_an_old_browser(
 def consents(network: RunningNetwork) -> list[dict[str, str]]:
     found: list[dict[str, str]] = network.ask("consent", "list", "--patient", "pia", "--node", "north")["consents"]
     return found
+
+
+def test_after_an_upgrade_a_page_reloads_once_its_reader_turns_to_another(
+    own_network: RunningNetwork, page: str, tmp_path: Path
+) -> None:
+    with browsing() as phone, browsing() as borrowed:
+        borrowed.begin_pages_with(KEEPS_NO_KEYS)
+        choose_key(borrowed, page, own_network, "pia")
+        borrowed.see("main[data-page=home] #week")
+        sign_in(phone, page, own_network, "pia")
+        phone.press("nav a", "Activity")
+        phone.see("main[data-page=seen] h1")
+        before = phone.run(SCRIPT)
+
+        shutil.copytree(FOLDER, tmp_path / "web")
+        (tmp_path / "web" / "js" / "added.js").touch()
+        (tmp_path / "sitecustomize.py").write_text(OTHER_RELEASE)
+        replace(own_network, more=(("PYTHONPATH", str(tmp_path)),)).restart("north")
+
+        phone.press("nav a", "Home")  # It has all files of this page, so only the node's responses tell it.
+        until(lambda: phone.run(SCRIPT) not in (before, None))
+        phone.see("main[data-page=home] #week")
+
+        borrowed.press("nav a", "Sharing")  # A reload would sign her out, so she decides when.
+        borrowed.see(".alarm", "CareTrace has been updated")
+        borrowed.press("#again")
+        borrowed.see(".welcome")

@@ -26,7 +26,7 @@ NEWCOMER = """
     const done = arguments[0];
     (async () => {
       const [{ codeForDesk }, { readGenesis }, { unhex }, keys] = await Promise.all(
-        ['newcomer', 'receipt', 'bytes', 'keys'].map((name) => import(`/js/${name}.js`)));
+        ['newcomer', 'receipt', 'bytes', 'keys'].map((name) => importOwn(`/js/${name}.js`)));
       const network = await readGenesis(await (await fetch('/v1/genesis')).text());
       const { member, service_key: key } = await (await fetch('/v1/hospitals')).json();
       const random = () => crypto.getRandomValues(new Uint8Array(32));

@@ -1,6 +1,7 @@
 // The large verdict of the counter, and the sentence about a pack.
 import { hasWords, time, words } from '../../words/words.js';
-import { html, omitted, svg } from '../template.js';
+import { html, omitted } from '../template.js';
+import { icon } from '../view.js';
 import { expiryDay, productName, someOf, why } from './goods.js';
 import { isWaiting } from './till.js';
 
@@ -69,7 +70,7 @@ export function verdict(here, { display, rows }) {
 export function verdictBox(colour, text, details = omitted) {
   return html`
     <div id="verdict" class="verdict ${colour}" role="status" aria-live="assertive">
-      ${colour ? html`<svg class="icon" aria-hidden="true">${svg`<use href="/icons.svg#${colour === 'green' ? 'check' : 'alert'}"></use>`}</svg>` : omitted}
+      ${colour ? icon(colour === 'green' ? 'check' : 'alert') : omitted}
       <div><strong>${text}</strong> ${details}</div>
     </div>`;
 }

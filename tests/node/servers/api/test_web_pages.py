@@ -1,15 +1,18 @@
 import re
+import shutil
 from pathlib import Path
 
 import httpx
 import pytest
 
 from node.servers.api.app import create_app
-from node.servers.api.web_pages import FOLDER
+from node.servers.api.web_pages import FOLDER, WebFiles, web_files
 from tests.support.api_server import asking, served, services_of
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.signing_clients import URL, letting_people_in
 from tests.support.source_tree import files
+
+LASTING = f"/files/{web_files().digest}"
 
 
 async def answers(chain: LiveChain, north: MemberNode, folder: Path, *paths: str, **more: str) -> list[httpx.Response]:
@@ -20,9 +23,9 @@ async def answers(chain: LiveChain, north: MemberNode, folder: Path, *paths: str
 async def test_anybody_gets_the_pages_with_a_policy_that_runs_nothing_else(
     chain: LiveChain, north: MemberNode, tmp_path: Path
 ) -> None:
-    first, script, style = await answers(chain, north, tmp_path, "/", "/pages/app.js", "/style.css")
+    first, script, style = await answers(chain, north, tmp_path, "/", f"{LASTING}/pages/app.js", f"{LASTING}/style.css")
 
-    assert first.text == (FOLDER / "index.html").read_text("utf-8")
+    assert first.text.replace(LASTING, "") == (FOLDER / "index.html").read_text("utf-8")
     assert [each.headers["content-type"].partition(";")[0] for each in (script, style)] == [
         "text/javascript",
         "text/css",
@@ -37,15 +40,40 @@ async def test_anybody_gets_the_pages_with_a_policy_that_runs_nothing_else(
 async def test_every_file_that_a_page_or_module_names_is_served(
     chain: LiveChain, north: MemberNode, tmp_path: Path
 ) -> None:
-    named = set(re.findall(r'(?:href|src)="(/[^"#]+)', (FOLDER / "index.html").read_text("utf-8")))
+    pages = await answers(chain, north, tmp_path, "/", "/staff.html", "/manifest.json")
+    named = set(re.findall(r'(?:href=|src=|"src": )"(/[^"#]+)', "".join(page.text for page in pages)))
     for path in files(FOLDER):
         if path.suffix == ".js" and "vendor" not in path.parts:
             for name in re.findall(r"(?:from |import\(|URL\()'(\.[^']+)'", path.read_text("utf-8")):
-                named.add("/" + (path.parent / name).resolve().relative_to(FOLDER).as_posix())
+                named.add(f"{LASTING}/" + (path.parent / name).resolve().relative_to(FOLDER).as_posix())
 
     found = await answers(chain, north, tmp_path, *sorted(named))
 
     assert {answer.url.path: answer.status_code for answer in found if answer.status_code != 200} == {}
+
+
+async def test_browsers_keep_the_files_under_the_digest_and_ask_again_for_the_html(
+    chain: LiveChain, north: MemberNode, tmp_path: Path
+) -> None:
+    found = await answers(chain, north, tmp_path, "/", "/staff.html", f"{LASTING}/js/reader.js")
+
+    assert [each.headers["cache-control"] for each in found] == ["no-cache", "no-cache", "max-age=31536000, immutable"]
+    assert ["wasm-unsafe-eval" in each.headers["content-security-policy"] for each in found] == [False, False, True]
+
+
+async def test_a_page_of_another_release_gets_no_file_and_each_response_tells_it_the_digest(
+    chain: LiveChain, north: MemberNode, tmp_path: Path
+) -> None:
+    shutil.copytree(FOLDER, tmp_path / "web")
+    assert WebFiles(tmp_path / "web").digest == web_files().digest
+    (tmp_path / "web" / "words" / "de.js").write_text("export default {};")
+    other = WebFiles(tmp_path / "web").digest
+
+    found = await answers(chain, north, tmp_path, f"/files/{other}/pages/app.js", "/pages/app.js", "/v1/hospitals")
+
+    assert [each.status_code for each in found] == [404, 401, 200]
+    assert found[0].headers["cache-control"] == "no-cache"
+    assert {each.headers["caretrace-pages"] for each in found} == {web_files().digest}
 
 
 def test_the_first_page_asks_at_once_for_all_modules_that_it_begins_with() -> None:
@@ -97,9 +125,9 @@ async def test_the_node_names_the_gateway_for_a_fhir_resource_that_it_lacks(
 async def test_a_browser_that_has_a_file_is_not_sent_it_again(
     chain: LiveChain, north: MemberNode, tmp_path: Path
 ) -> None:
-    (first,) = await answers(chain, north, tmp_path, "/style.css")
+    (first,) = await answers(chain, north, tmp_path, "/")
 
-    (again,) = await answers(chain, north, tmp_path, "/style.css", **{"if-none-match": first.headers["etag"]})
+    (again,) = await answers(chain, north, tmp_path, "/", **{"if-none-match": first.headers["etag"]})
 
     assert (again.status_code, again.content) == (304, b"")
 

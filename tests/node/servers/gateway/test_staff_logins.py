@@ -40,7 +40,8 @@ async def test_each_person_gets_their_name_and_offices_and_patients_get_the_clin
         people = [(await ward.pc(user)).who for user in ("ito", "ana", "omar", "eva", "ruth")]
         nobody = await ward.pc()
         without_role = await nobody.log_in("kai")
-        page, script = [await nobody.browser.get(path) for path in ("/", "/pages/app.js")]
+        page = await nobody.browser.get("/")
+        script = await nobody.browser.get(f"/files/{page.headers['caretrace-pages']}/pages/app.js")
         others = [await nobody.browser.get(path) for path in ("/index.html", "/v1/status", "/fhir/metadata")]
 
     assert [(each["name"], each["offices"], bool(each["did"])) for each in people] == [
@@ -55,6 +56,8 @@ async def test_each_person_gets_their_name_and_offices_and_patients_get_the_clin
     assert ward.node.staff_lists.name_of(parse_did(people[0]["did"]), "south") == "Dr Kenji Ito"
     assert (without_role, nobody.who) == ("/?failed=token.role", None)
     assert "script-src 'self'" in page.headers["content-security-policy"]
+    assert f'src="{script.url.path}"' in page.text
+    assert "immutable" in script.headers["cache-control"]
     assert [each.status_code for each in (script, *others)] == [200, 404, 404, 200]
 
 
