@@ -60,7 +60,7 @@ from node.hospital.people.unclaimed import OBJECTED
 from node.hospital.records.labels.sensitive import current_records
 from node.hospital.records.release.policy_factory import hides_topic
 from node.hospital.records.store.doubts import SCAN, DoubtStore
-from node.ledger.contracts.entries import CUSTODIANS, is_member_or_successor
+from node.ledger.contracts.entries import CUSTODIANS, is_member_or_successor, member_and_predecessors
 from node.ledger.contracts.record_state import require_record
 from node.ledger.contracts.signers import is_unclaimed_patient
 from node.ledger.views.guardian_grants import find_ending_guardian_grants
@@ -428,9 +428,11 @@ class IdentityReviewWorklist:
     def _scan_tasks(self) -> Iterator[_Task]:
         """The desk has no decision: somebody who may read these records must label them."""
         state = self._context.state
+        names = member_and_predecessors(self._context.member, state)
         for chart in self._doubts.charts_with_scans():
             if hides_topic(state, chart, self._index.person_of(chart).restricting):
-                scans = (each for each, _ in current_records(state, chart) if SCAN in self._doubts.of_record(each))
+                own = (each for each, entry in current_records(state, chart) if entry.custodian in names)
+                scans = (each for each in own if SCAN in self._doubts.of_record(each))
                 if records := (*map(IdKind.RECORD.id, scans),):
                     yield _Task(kind="scan", first=self._entry_of(chart), records=records, actions={})
 

@@ -10,7 +10,8 @@ All requests have one form, and ``offset`` says what is wanted (docs/spec/record
    gets the key, because it would otherwise serve the copy to excluded readers. A *rescue* is exempt: that is a
    custodian fetching its own lost record.
 2. The data key, wrapped for the new holder. The sender first decides again whether the consents permit the copy.
-3. The ciphertext, chunk by chunk. All holders have the same bytes, so another one can continue at the same offset.
+3. The *doubts*: why no other hospital's treatment may read the record (``store.doubts``). A rescue keeps its own.
+4. The ciphertext, chunk by chunk. All holders have the same bytes, so another one can continue at the same offset.
 
 An *arrival* is an incomplete copy. Its key is only in memory, and each call of ``fetch`` advances it for about a
 second. Nothing is kept until the content matches the ledger's commitment. After wrong data, the fetch starts again
@@ -57,6 +58,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.records.release.key_release import KeyReleaseService
 from node.hospital.records.release.release_policy import DENIED, refusal_message
 from node.hospital.records.store.derivation_table import ConversionRoleFlags, DerivationTable
+from node.hospital.records.store.doubts import AT_SENDER, SCAN, DoubtStore
 from node.hospital.records.store.erasure import destroy_record
 from node.hospital.records.store.held_records import ALL_READ, WholePartLinkService
 from node.hospital.vault.data_keys import DataKey, DataKeyStore
@@ -85,6 +87,8 @@ INTACT_OFFSET = UINT_MAX - 1
 """With this offset, a holder that gives up its copy asks another one to confirm that it has the record."""
 ROLE_OFFSET = UINT_MAX - 2
 """With this offset, a member that is no holder yet asks the custodian whether a record is derived."""
+DOUBTS_OFFSET = UINT_MAX - 3
+"""With this offset, a holder sends the causes for which the record is in doubt."""
 ROLE_TIMEOUT_S = 3.0
 _IS_DERIVED = CiphertextChunk(0, b"derived")
 _Day = Annotated[str, msgspec.Meta(pattern=r"\A([0-9]{4}-[0-9]{2}-[0-9]{2})?\Z")]
@@ -119,8 +123,8 @@ DETAILS: Form[int] = Form(Uint, 9)
 
 TURN_S = 1.0
 ARRIVALS_MAX = 8
-# Each copy begins with two requests. A member answers 100 requests a second, and consensus needs some of them.
-BEGIN_EVERY_S = 0.04
+# Each copy begins with three requests. A member answers 100 requests a second, and consensus needs some of them.
+BEGIN_EVERY_S = 0.06
 CHECKED_BYTES_MAX = 64 << 20
 """Of a longer ciphertext, a holder confirms only the length. Reading all of it would delay the response too much."""
 
@@ -248,6 +252,10 @@ class RecordCopyService:
         # The members that have asked for the details of a record, and so store them with its copy.
         self._asked_for_details: set[tuple[str, bytes]] = set()
 
+    @property
+    def _doubts(self) -> DoubtStore:
+        return DoubtStore(self._context.state, self._data_keys)
+
     @COPY_SERVICE.handler
     async def on_request(
         self, peer: str, request: RecordCopyRequest
@@ -267,11 +275,16 @@ class RecordCopyService:
                 return CiphertextChunk(sealed_size_bytes(location.size_bytes), encode(location.details))
             if request.offset == INTACT_OFFSET:
                 return CiphertextChunk(await in_thread(self._check, request.record, location, reads_only=True), b"")
-            if request.offset is None:
+            if request.offset in (None, DOUBTS_OFFSET):
                 time_s = self._context.ledger.head.header.time_ms // 1000
                 if code := policy.for_copy(self._context.state, peer, time_s):
                     why = "the patient has not permitted this member to have a copy"
                     raise RecordCopyError("record.not_permitted", why if code == DENIED else refusal_message(code))
+            if request.offset == DOUBTS_OFFSET:
+                causes = {SCAN} & await in_thread(self._doubts.of_record, request.record, reads_only=True)
+                causes |= {AT_SENDER} if policy.is_in_doubt else set()
+                return CiphertextChunk(0, " ".join(sorted(causes)).encode())
+            if request.offset is None:
                 key = await in_thread(self._data_keys.get, request.record)
                 log.info("sending %s the key for its copy of record %s", peer, request.record.hex())
                 # Without the details, it would decide by the ledger alone, and serve the copy to excluded readers.
@@ -445,7 +458,8 @@ class RecordCopyService:
         await trio.sleep(BEGIN_EVERY_S)
         details, first = await self._details(record, held)
         await self.wholes.follow(held.entry.patient)
-        if is_member_or_successor(self._context.member, held.entry.custodian, self._context.state):
+        is_rescue = is_member_or_successor(self._context.member, held.entry.custodian, self._context.state)
+        if is_rescue:
             await in_thread(ALL_READ.open(self._data_keys).erase, ONLY)
         while True:
             copied, source = await self._from_any(record, held, RecordCopyKeyResponse, first=first)
@@ -454,6 +468,10 @@ class RecordCopyService:
             except (BlobError, SealError) as error:
                 self._distrust(record, source, error)
                 continue
+            if not is_rescue:
+                told, _ = await self._from_any(record, held, CiphertextChunk, DOUBTS_OFFSET, source)
+                causes = {each for each in (SCAN, AT_SENDER) if each.encode() in told.data.split()}
+                await in_thread(self._doubts.add, held.entry.patient, held.entry.commitment, causes)
             while len(self._arrivals) >= ARRIVALS_MAX:
                 self._drop(next(iter(self._arrivals)))
             return await in_thread(self._new_arrival, record, held.entry, data_key, copied, details, source)

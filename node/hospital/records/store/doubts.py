@@ -2,7 +2,7 @@
 
 A *cause* is the label ``V``, a confidentiality code that nobody had mapped when the record came, or ``SCAN``. Like a
 label, it also counts for the record's other versions. Each chart has a row with all causes that it has ever had, so
-that a chart without any costs one read.
+that a chart without any costs one read. A copy has the causes that its sender knew: ``SCAN``, and ``AT_SENDER``.
 """
 
 from collections.abc import Collection, Iterable
@@ -28,6 +28,8 @@ from node.ledger.contracts.record_state import load_versions
 VERY_RESTRICTED = "V"
 SCAN = "scan"
 """The node cannot read all of the record, so it may be about any topic. Codes are in capitals, and never equal this."""
+AT_SENDER = "sender"
+"""Any other cause, for a copy. Its holder has neither the custodian's forms nor its codes, so it cannot judge them."""
 
 
 class DoubtStore:
@@ -46,7 +48,7 @@ class DoubtStore:
                 _extend(self._of_versions, commitment, causes)
                 _extend(self._of_charts, patient, causes)
                 if len(self.codes()) < 20 * CODES_MAX:
-                    _extend(self._codes, ONLY, {*causes} - {SCAN})
+                    _extend(self._codes, ONLY, {*causes} - {SCAN, AT_SENDER})
 
     def settle(self, record: bytes, causes: Collection[str]) -> None:
         """End some causes, in all versions of a record."""

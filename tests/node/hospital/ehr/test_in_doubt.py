@@ -5,6 +5,7 @@ import pytest
 from caretrace.protocol.consent import Exclude
 from caretrace.protocol.emergency import OpenEmergency, SealedWords
 from caretrace.protocol.ids import IdKind
+from caretrace.protocol.record import HoldRecord
 from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
 from node.hospital.records.ingest.planner import IngestItem
 from node.hospital.records.ingest.request import IMPORT, IngestEntry, IngestOptions
@@ -15,7 +16,8 @@ from node.settings.config import EhrSettings
 from tests.support.clinical_files import ccd
 from tests.support.hospitals import content_of
 from tests.support.provisions import provision
-from tests.support.two_ehrs import ALLERGY, DIAGNOSIS, ELI, in_region
+from tests.support.small_ledger import service
+from tests.support.two_ehrs import ALLERGY, DIAGNOSIS, ELI, Site, in_region
 
 pytestmark = pytest.mark.slow
 
@@ -210,8 +212,8 @@ async def test_an_upgrade_finds_the_codes_of_stored_records(north, south, code, 
 # --- Scans ------------------------------------------------------------------------------------------------------------
 
 
-async def add_file(north, ada, content=PICTURE):
-    about = RecordMetadata(patient=ada.key, categories=("document",))
+async def add_file(north, ada, content=PICTURE, *labels):
+    about = RecordMetadata(patient=ada.key, categories=("document",), sensitivities=labels)
     entry = IngestEntry(IngestItem(content=content, resource=None, facts=NO_IDENTITY_KEYS, about=about), IMPORT)
     ingest = IngestService(north.node.ingest_components)
     made = await ingest.ingest_stream(content_of(content), entry, IngestOptions(), once=False)
@@ -314,6 +316,29 @@ async def test_an_emergency_reads_all_that_is_in_doubt(north, south):
     assert north.region.chain.do("access.emergency", emergency, [ELI], "south").code == "ok"
 
     assert len((await south.list_records(ada.key))["records"]) >= 5
+
+
+@in_region
+async def test_a_copy_keeps_the_doubts_of_its_custodian(north, south):
+    ada = await admit(north, south)
+    chain = north.region.chain
+    east = Site(north.region, "east", "2.999.3")
+    secret = await add_file(north, ada, b"She talked of her father.", "V")
+    records = (secret, await add_file(north, ada), await add_file(north, ada, b"The wound has healed."))
+    chain.grant(ada, provision(members=("east",), actions=("share",), purposes=("TREAT",)))
+    for record in records:
+        assert chain.do("record.hold", HoldRecord(record), [service("east")], "east").code == "ok"
+        await east.node.record_copies.fetch(record)
+    await north.region.settle()
+
+    del north.region.nodes["north"]
+
+    assert await readable(south, *records) == [False, True, True]
+    genetics = Exclude(provision("deny", categories=("genetics",)), False)
+    assert chain.do("consent.exclude", genetics, [ada], "north").code == "ok"
+    assert (await readable(south, *records), await east.tasks()) == ([False, False, True], [])
+    chain.grant(ada, provision(members=("south",), purposes=("TREAT",)))
+    assert await readable(south, *records) == [True, True, True]
 
 
 @in_region
