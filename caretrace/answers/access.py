@@ -145,3 +145,24 @@ class ServedReads(Struct, kw_only=True):
     reads: list[ServedRead]
     refused: list[RefusedRead]
     descriptions: list[Hex] = []
+
+
+class DisclosedRead(Struct, kw_only=True):
+    """A disclosed record. Its fields are those of a permitted record."""
+
+    record: Id
+    access: Id
+    registered: Hex | None
+    content: bytes | None
+    details: Omittable[ReadDetails] = UNSET
+
+
+class DisclosedReads(Struct, kw_only=True):
+    """The result of a disclosure. ``sealed_keys`` has the keys of ``reads``, in their order and wrapped together.
+
+    The ``withheld`` records need a permit. Without ``reads``, nothing was disclosed: sign a list without them.
+    """
+
+    reads: list[DisclosedRead] = []
+    sealed_keys: Hex = ""
+    withheld: list[Id]

@@ -27,6 +27,7 @@ class AccessesQuestion(Struct, frozen=True, omit_defaults=True):
 ACCESSES = Operation("GET /v1/accesses", AccessesQuestion, answers.AccessPage, Pages("accesses", "after"))
 PERMIT = Operation("GET /v1/accesses/{access}", OnePermit, answers.AccessPermit)
 READ_MANY = Endpoint("POST /v1/accesses")
+DISCLOSE = Endpoint("POST /v1/accesses/disclosures")
 RECORD_KEY = Endpoint("POST /v1/accesses/{access}/key")
 CIPHERTEXT = Endpoint("GET /v1/accesses/{access}/content")
 FILE_DETAILS = Endpoint("GET /v1/accesses/{access}/file-details")

@@ -10,16 +10,13 @@ from caretrace.answers.access import OutageRead, ReadDetails
 from caretrace.answers.emergency import Emergency
 from caretrace.operations import emergency as operations
 from caretrace.protocol.access import DiscloseRecords
-from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.ids import IdKind
-from caretrace.protocol.transaction import ENVELOPE, decode_transaction, encode_envelope
 from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.records.release.fetcher import CustodianUnreachableError
-from node.hospital.records.release.read_messages import DisclosureRequest
 from node.hospital.services import NodeServices
 from node.ledger.views.emergency import show_emergency
 from node.servers.api import authorization
-from node.servers.api.access import read_error_to_problem
+from node.servers.api.access import decode_disclosure_request, read_error_to_problem
 from node.servers.api.responses import ProblemError, hint_for_code
 from node.servers.api.routes import OWN_DATA, PACKED, DisclosureLevel, route
 
@@ -61,17 +58,12 @@ class OutageRoutes:
         The body is the envelope of the request, with only the reader's signature.
         """
         services = self._services
-        try:
-            signed = ENVELOPE.decode(await request.body())
-            asked = decode_transaction(encode_envelope(signed.body, signed.signatures * 2))
-        except DecodeError as error:
-            raise ProblemError(400, error.code, str(error), hint=hint_for_code(error.code)) from None
-        payload = asked.arguments
-        if not isinstance(payload, DiscloseRecords) or len(payload.records) > 1:
+        asked, question = decode_disclosure_request(await request.body(), services.ledger.head.height)
+        payload: DiscloseRecords = asked.arguments
+        if len(payload.records) > 1:
             raise ProblemError(400, "request.invalid", "this route requires a request for one record", field="method")
         if asked.body.chain_id != services.outage_log.chain_id:
             raise ProblemError(400, "tx.other_network", "this is no request of an outage here", field="chain_id")
-        question = DisclosureRequest(signed.body, signed.signatures[0], services.ledger.head.height)
         try:
             response, kept = await services.record_fetcher.disclose_in_outage(
                 payload.custodian, question, payload.records

@@ -12,9 +12,8 @@ import msgspec
 
 from caretrace.keys.encryption import SealError
 from caretrace.keys.file_names import ENCRYPTED_BYTES, encrypt_file_date
-from caretrace.protocol.access import READS_MAX
+from caretrace.protocol.access import DISCLOSED_MAX, READS_MAX
 from caretrace.protocol.codec import Bytes32, Form, Value
-from caretrace.protocol.declaring import StateReader
 from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.priorities import Priority
@@ -50,6 +49,15 @@ SERVED_DETAILS_SERVICE: PeerRpcMethod[tuple[bytes, ...], tuple[ServedDetail, ...
     lambda _: (),
     priority=Priority.READER,
 )
+DISCLOSED_DETAILS_SERVICE: PeerRpcMethod[tuple[bytes, ...], tuple[ServedDetail, ...]] = PeerRpcMethod(
+    "custody.disclosed_details",
+    Form(tuple[Bytes32, ...], DISCLOSED_MAX * 34 + 8),
+    Form(tuple[ServedDetail, ...], DISCLOSED_MAX * (ENCRYPTED_BYTES + 64)),
+    4 * TIMEOUT_S,
+    lambda _: (),
+    priority=Priority.READER,
+)
+"""The same for a whole disclosure."""
 
 
 class ServedFile(Value, frozen=True):
@@ -75,13 +83,20 @@ class ServedDetails:
     def __init__(self, context: MemberContext, data_keys: DataKeyStore) -> None:
         self._context = context
         self._data_keys = data_keys
+        self._with_disclosures = StateWithDisclosurePermits(context.ledger)
+
+    async def describes_disclosures(self, custodian: str) -> bool:
+        """Tell whether a custodian sends the details of disclosed records. One of 0.13.2 does not."""
+        if custodian == self._context.member:
+            return True
+        return await DISCLOSED_DETAILS_SERVICE.try_request(self._context.peers, custodian, ()) is not None
 
     async def fetch(self, accesses: Sequence[bytes]) -> dict[bytes, ServedDetail]:
         """Return the details for the permits of one request, as far as their custodians answer."""
         context = self._context
         by_custodian = defaultdict[str, list[bytes]](list)
         for access in accesses:
-            if permit := ACCESSES.get(context.state, access):
+            if permit := ACCESSES.get(self._with_disclosures, access):
                 custodian = require_record(context.state, permit.record).custodian
                 by_custodian[latest_successor_or_self(custodian, context.state)].append(access)
         found = dict[bytes, ServedDetail]()
@@ -89,13 +104,19 @@ class ServedDetails:
             if member == context.member:
                 details = await self._answer(member, its)
             else:
-                details = await SERVED_DETAILS_SERVICE.try_request(context.peers, member, tuple(its)) or ()
+                service = DISCLOSED_DETAILS_SERVICE if len(its) > READS_MAX else SERVED_DETAILS_SERVICE
+                details = await service.try_request(context.peers, member, tuple(its)) or ()
             found |= {each.access: each for each in details if each.access in its}
         return found
 
     @SERVED_DETAILS_SERVICE.handler
     async def on_request(self, peer: str, accesses: tuple[bytes, ...]) -> tuple[ServedDetail, ...]:
         """Answer the reader's member, for reads that the ledger shows as served."""
+        return await self._answer(peer, accesses)
+
+    @DISCLOSED_DETAILS_SERVICE.handler
+    async def on_disclosure_request(self, peer: str, accesses: tuple[bytes, ...]) -> tuple[ServedDetail, ...]:
+        """Answer the reader's member, for the reads of a disclosure."""
         return await self._answer(peer, accesses)
 
     async def _answer(self, peer: str, accesses: Sequence[bytes]) -> tuple[ServedDetail, ...]:
@@ -108,7 +129,7 @@ class ServedDetails:
 
     def _find(self, peer: str, access: bytes) -> ServedDetail | None:
         state = self._context.state
-        record = self._find_served_record(peer, access, state)
+        record = self._find_served_record(peer, access)
         if record is None:
             return None
         *earlier, newest = load_versions(state, record)
@@ -118,7 +139,7 @@ class ServedDetails:
     async def fetch_file(self, access: bytes) -> ServedFile | None:
         """Return the name and the date of a served or disclosed record, if its custodian answers."""
         context = self._context
-        permit = ACCESSES.get(StateWithDisclosurePermits(context.ledger), access)
+        permit = ACCESSES.get(self._with_disclosures, access)
         if permit is None:
             return None
         member = latest_successor_or_self(require_record(context.state, permit.record).custodian, context.state)
@@ -132,7 +153,7 @@ class ServedDetails:
         return await in_thread(self._find_file, peer, access, reads_only=True)
 
     def _find_file(self, peer: str, access: bytes) -> ServedFile | None:
-        record = self._find_served_record(peer, access, StateWithDisclosurePermits(self._context.ledger))
+        record = self._find_served_record(peer, access)
         if record is None:
             return None
         entry = require_record(self._context.state, record)
@@ -145,9 +166,9 @@ class ServedDetails:
             log.warning("a file is served without its name and date: %s", error)
             return None
 
-    def _find_served_record(self, peer: str, access: bytes, state: StateReader) -> bytes | None:
-        permit = ACCESSES.get(state, access)
-        if permit is None or not may_learn_details(peer, permit, state, self._context.now_ms()):
+    def _find_served_record(self, peer: str, access: bytes) -> bytes | None:
+        permit = ACCESSES.get(self._with_disclosures, access)
+        if permit is None or not may_learn_details(peer, permit, self._context.state, self._context.now_ms()):
             return None
         return permit.record
 

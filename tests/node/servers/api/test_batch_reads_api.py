@@ -10,8 +10,9 @@ import pytest
 import trio
 
 from caretrace.keys.encryption import Release, decrypt_stream, open_data_key
-from caretrace.protocol.access import RequestReads
+from caretrace.protocol.access import DiscloseRecords, RequestReads
 from caretrace.protocol.codec import parse_typed_id, typed_id
+from caretrace.protocol.transaction import encode_envelope
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS
 from tests.support import story
@@ -21,7 +22,7 @@ from tests.support.hospitals import BEN, PIA, Hospitals, content_of
 from tests.support.live_node import sealing_secret
 from tests.support.provisions import provision
 from tests.support.signing_clients import By, letting_people_in
-from tests.support.small_ledger import Actor
+from tests.support.small_ledger import Actor, of_member
 
 DORA = Actor("dora")
 
@@ -125,3 +126,41 @@ async def test_over_the_network_the_reader_alone_is_answered(ward: Ward, tmp_pat
 
     assert (strange.status_code, strange.json()["code"]) == (403, "http.not_yours")
     assert len(own.json()["reads"]) == 1
+
+
+def disclosure(ward: Ward, *records: bytes, holder: str = "north") -> bytes:
+    """Return the envelope of a disclosure that only ben has signed."""
+    signers = [BEN, of_member(holder, "service")]
+    signed = ward.chain.sign("access.disclose", DiscloseRecords(records, holder, "TREAT"), signers, "south")
+    return encode_envelope(signed.body_bytes, signed.signatures[:1])
+
+
+async def disclose(client: httpx.AsyncClient, envelope: bytes, **more: object) -> httpx.Response:
+    headers = {"content-type": "application/msgpack"}
+    return await client.post("/v1/accesses/disclosures", content=envelope, headers=headers, **more)
+
+
+async def test_a_disclosure_is_sent_only_by_its_reader_and_releases_its_keys_once(ward: Ward, tmp_path: Path) -> None:
+    async with letting_people_in(services_of(ward.south, ward.chain), tmp_path / "s.sock") as client:
+        envelope = disclosure(ward, ward.result)
+        strange, own, again = [(await disclose(client, envelope, auth=By(who))).json() for who in (DORA, BEN, BEN)]
+
+    assert (strange["code"], again["code"]) == ("http.not_yours", "tx.replayed")
+    assert [each["record"] for each in own["reads"]] == [typed_id("r", ward.result)]
+
+
+async def test_a_disclosure_with_a_refused_record_releases_nothing(ward: Ward, south: httpx.AsyncClient) -> None:
+    answer = (await disclose(south, disclosure(ward, ward.result, ward.letter))).json()
+
+    assert answer == {"reads": [], "sealed_keys": "", "withheld": [typed_id("r", ward.letter)]}
+
+
+async def test_only_a_disclosure_by_the_custodian_is_taken(ward: Ward, south: httpx.AsyncClient) -> None:
+    wrong = (
+        b"",
+        ward.envelope(ward.result),
+        disclosure(ward, ward.result, holder="south"),
+        disclosure(ward, bytes(32)),
+    )
+
+    assert [(await disclose(south, each)).status_code for each in wrong] == [400] * 4
