@@ -6,7 +6,6 @@
 from typing import Annotated
 
 import msgspec
-from fastapi import Request
 
 from caretrace.answers.people import GivenNames
 from node.hospital.member.threads import in_thread
@@ -15,8 +14,8 @@ from node.hospital.services import NodeServices
 from node.hospital.vault.tables import StoredTable
 from node.ledger.contracts.entries import PEOPLE, Patient, latest_successor_or_self
 from node.servers.api import authorization
-from node.servers.api.responses import PathDid, ProblemError, parse_did_param, read_body
-from node.servers.api.routes import JSON, DisclosureLevel, route
+from node.servers.api.responses import PathDid, ProblemError, parse_did_param
+from node.servers.api.routes import DisclosureLevel, route
 
 SEALED_BYTES_MAX = 32_000
 """Room for about 300 names."""
@@ -51,16 +50,14 @@ class GivenNameRoutes:
         "POST /v1/people/{did}/given-names",
         reveals=DisclosureLevel.REGISTRATION,
         people=authorization.allow_person_in_path,
-        body=JSON.of(NewGivenNames),
     )
-    async def replace_given_names(self, did: PathDid, request: Request) -> GivenNames:
+    async def replace_given_names(self, did: PathDid, body: NewGivenNames) -> GivenNames:
         """Replace the encrypted names that a patient has given to other people."""
         patient = parse_did_param(did, "did")
-        sealed = (await read_body(request, NewGivenNames)).sealed
         if not self._is_own_patient(patient):
             raise ProblemError(409, "given_names.other_hospital", "only a patient's own hospital keeps these names")
-        await in_thread(self._lists.put, patient, sealed)
-        return GivenNames(kept_here=True, sealed=sealed)
+        await in_thread(self._lists.put, patient, body.sealed)
+        return GivenNames(kept_here=True, sealed=body.sealed)
 
     @property
     def _lists(self) -> StoredTable[bytes, bytes]:

@@ -268,13 +268,13 @@ class TokenSocketRoutes:
             self._logins.events.write("login", request.scope, client=service_client.client)
         return JsonResponse(msgspec.json.encode(issued), 200, headers)
 
-    @route(f"POST {GATEWAY_REPORT}", reveals=DisclosureLevel.NOTHING, certified=True, body=JSON.of(GatewayReport))
-    async def gateway_report(self, request: Request) -> Confirmation:
+    @route(f"POST {GATEWAY_REPORT}", reveals=DisclosureLevel.NOTHING, certified=True)
+    async def gateway_report(self, body: GatewayReport) -> Confirmation:
         """Accept a gateway's heartbeat, with the expiry times of its certificates.
 
         A gateway sends this every ten seconds, without a token.
         """
-        self._logins.on_report(decode_json(await request.body(), GatewayReport))
+        self._logins.on_report(body)
         return Confirmation()
 
     @route(f"GET {WHO}", reveals=DisclosureLevel.STAFF, tokens=True)
@@ -314,26 +314,23 @@ class TokenSocketRoutes:
         """Describe the person who has logged in at the pages for staff."""
         return await self._logins.staff_roles.describe(_person(request))
 
-    @route(f"POST {PERMITS}", reveals=DisclosureLevel.RECORDS, staff=_READER, body=JSON.of(PermitRequest))
-    async def permits(self, request: Request) -> Permits:
+    @route(f"POST {PERMITS}", reveals=DisclosureLevel.RECORDS, staff=_READER)
+    async def permits(self, request: Request, body: PermitRequest) -> Permits:
         """Ask the ledger for permits to read records."""
-        body = decode_json(await request.body(), PermitRequest)
         decided = await self._logins.reads.request_permits(await self._reader(request), body)
         return Permits(permits=decided.permits, refused=tuple(map(_refused, decided.refused)))
 
-    @route(f"POST {KEYS}", reveals=DisclosureLevel.CONTENT, staff=_READER, body=JSON.of(Accesses))
-    async def keys(self, request: Request) -> Keys:
+    @route(f"POST {KEYS}", reveals=DisclosureLevel.CONTENT, staff=_READER)
+    async def keys(self, request: Request, body: Accesses) -> Keys:
         """Request permitted records from their custodians, and return the decrypted keys.
 
         For a permit of another token, the node requests a new one.
         """
-        body = decode_json(await request.body(), Accesses)
         return await self._logins.reads.fetch_keys(await self._reader(request), body.accesses)
 
-    @route(f"POST {READINGS}", reveals=DisclosureLevel.CONTENT, staff=_READER, body=JSON.of(ReadingRequest))
-    async def readings(self, request: Request, confirm: bool = False) -> Readings:
+    @route(f"POST {READINGS}", reveals=DisclosureLevel.CONTENT, staff=_READER)
+    async def readings(self, request: Request, body: ReadingRequest, confirm: bool = False) -> Readings:
         """Read records: return permits, keys and contents together. Contents get 1 MiB for each 64 records."""
-        body = decode_json(await request.body(), ReadingRequest)
         with at_priority(Priority.READER):
             found = await self._logins.batch_reader.read(await self._reader(request), body, confirms=confirm)
         refused = tuple(map(_refused, found.refused))
@@ -344,17 +341,14 @@ class TokenSocketRoutes:
         f"POST {DEMOGRAPHICS}",
         reveals=DisclosureLevel.IDENTITY,
         staff=SmartScopes("rs", "Patient"),
-        body=JSON.of(DemographicsRequest),
     )
-    async def demographics(self, request: Request) -> PatientDemographics:
+    async def demographics(self, request: Request, body: DemographicsRequest) -> PatientDemographics:
         """Return a patient's name, birth date, sex and death, if the caller may read their chart."""
-        body = decode_json(await request.body(), DemographicsRequest)
         return await self._logins.demographics(await self._logins.people.identify(_person(request)), body.patient)
 
-    @route(f"POST {CANDIDATES}", reveals=DisclosureLevel.RECORDS, staff=SmartScopes(), body=JSON.of(CandidateRequest))
-    async def candidates(self, request: Request) -> Candidates:
+    @route(f"POST {CANDIDATES}", reveals=DisclosureLevel.RECORDS, staff=SmartScopes())
+    async def candidates(self, request: Request, body: CandidateRequest) -> Candidates:
         """Name the records that a search has to read, in their order."""
-        body = decode_json(await request.body(), CandidateRequest)
         with at_priority(Priority.READER):
             (found,) = await self._logins.candidates(await self._logins.people.identify(_person(request)), [body])
         return found
@@ -363,37 +357,32 @@ class TokenSocketRoutes:
         f"POST {JOINT_CANDIDATES}",
         reveals=DisclosureLevel.RECORDS,
         staff=SmartScopes(),
-        body=JSON.of(JointCandidateRequest),
     )
-    async def joint_candidates(self, request: Request) -> JointCandidates:
+    async def joint_candidates(self, request: Request, body: JointCandidateRequest) -> JointCandidates:
         """Do the same for several searches, which share their requests for gaps and matches."""
-        searches = decode_json(await request.body(), JointCandidateRequest).searches
         with at_priority(Priority.READER):
-            found = await self._logins.candidates(await self._logins.people.identify(_person(request)), searches)
+            found = await self._logins.candidates(await self._logins.people.identify(_person(request)), body.searches)
         return JointCandidates(results=tuple(found))
 
     @route(
         f"POST {CONSENT_REQUESTS}",
         reveals=DisclosureLevel.NOTHING,
         staff=SmartScopes("c", "Consent"),
-        body=JSON.of(ConsentRequest),
         status=201,
     )
-    async def consent_requests(self, request: Request) -> ConsentRequestId:
+    async def consent_requests(self, request: Request, body: ConsentRequest) -> ConsentRequestId:
         """Ask a patient for a consent."""
-        body = decode_json(await request.body(), ConsentRequest)
         login = _person(request)
         return await self._logins.consent_requests.request_consent(
             await self._logins.people.identify_with_keys(login), body
         )
 
-    @route(f"POST {RECEIVED}", reveals=DisclosureLevel.NOTHING, staff=_READER, body=JSON.of(Accesses))
-    async def received(self, request: Request, wait: bool = True) -> Confirmation:
+    @route(f"POST {RECEIVED}", reveals=DisclosureLevel.NOTHING, staff=_READER)
+    async def received(self, request: Request, body: Accesses, wait: bool = True) -> Confirmation:
         """Confirm on the ledger that the content was received.
 
         After ``tx.not_committed`` or ``node.not_ready``, the node signs it again until it is committed.
         """
-        body = decode_json(await request.body(), Accesses)
         await self._logins.reads.confirm_receipt(await self._reader(request), body.accesses, waits=wait)
         return Confirmation()
 
@@ -411,10 +400,9 @@ class TokenSocketRoutes:
         who = await self._logins.people.identify_with_keys(_person(request), awaits_link=False)
         return await self._logins.emergencies.open(who, body)
 
-    @route(f"POST {VOUCHES}", reveals=DisclosureLevel.TRAIL, staff=_READER, body=JSON.of(VouchRequest), status=201)
-    async def vouches(self, request: Request) -> Agreement:
+    @route(f"POST {VOUCHES}", reveals=DisclosureLevel.TRAIL, staff=_READER, status=201)
+    async def vouches(self, request: Request, body: VouchRequest) -> Agreement:
         """Agree to the emergency of a clinician at another hospital. It needs a login of the last five minutes."""
-        body = decode_json(await request.body(), VouchRequest)
         who = await self._logins.people.identify_with_keys(_person(request), awaits_link=False)
         return await self._logins.emergencies.vouch(who, body)
 

@@ -140,7 +140,7 @@ def test_a_route_declares_the_json_body_that_it_reads() -> None:
             wrong.append(f"{route.name}: body=JSON.of(...)")
 
     assert wrong == []
-    assert read > 30
+    assert read > 5
 
 
 def test_each_struct_has_a_name_of_its_own_for_generated_classes(document: Document) -> None:
