@@ -11,7 +11,6 @@ it. A consent's *provisions* are nested, and an inner one inherits the fields th
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from functools import partial
 from typing import NamedTuple
 
 from caretrace.protocol.codes import CATEGORIES
@@ -24,7 +23,6 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.workers import CommittedBlock
 from node.ledger.contracts.emergency import CASE_COUNTS, CASES, emergency_permits_reads, load_nth_emergency_id
 from node.ledger.contracts.entries import (
-    CONSENTS,
     MEMBER_NAMES,
     PEOPLE,
     RECORDS,
@@ -34,14 +32,12 @@ from node.ledger.contracts.entries import (
 )
 from node.ledger.contracts.record_state import load_record_classification
 from node.ledger.contracts.treatment import load_unexpired_treatment
-from node.ledger.views.rendering import walk_linked_list
+from node.ledger.views.rendering import walk_consents
 from node.summary_definition import CHART_TYPES
 
 DEMAND_MS = 3_600_000
 """How long a chart stays synchronised after its patient's own access, or after a study's export."""
 
-# In effect, no limit.
-_CONSENTS_MAX = 1 << 40
 _OF_RESULTS = ("laboratory", "imaging", "vital-signs", "procedure", "genetics", "note")
 _USUAL_CATEGORIES = {kind: (name,) for name, each in CATEGORIES.items() for kind in each.resource_types} | {
     "DiagnosticReport": _OF_RESULTS,
@@ -236,9 +232,7 @@ def _lets_copy(provision: Provision, actions: tuple[str, ...], members: tuple[st
 
 def _consents(state: StateReader, patient: bytes, now_ms: int) -> Iterator[ConsentEntry]:
     """Yield the consents that have not ended, the newest first."""
-    person = PEOPLE.get(state, patient)
-    newest = person.newest_consent if isinstance(person, Patient) else None
-    for _, consent in walk_linked_list(newest, partial(CONSENTS.get, state), _CONSENTS_MAX):
+    for _, consent in walk_consents(state, patient):
         end_s = consent.provision.period.end
         if not consent.is_exclusion and consent.ended_ms is None and (end_s is None or now_ms // 1000 <= end_s):
             yield consent

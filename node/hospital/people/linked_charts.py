@@ -34,9 +34,9 @@ from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.hospital.vault.rows import lookup_tag_range
 from node.hospital.vault.table_rules import BY_PATIENT, NO_NAMES, Drop, Import, Keep, Rebuild, Stage, With
 from node.hospital.vault.tables import MARK, Table
-from node.ledger.contracts.entries import CONSENTS, PEOPLE, Patient
+from node.ledger.contracts.entries import PEOPLE
 from node.ledger.contracts.people import LINKS, was_registered_without_key
-from node.ledger.views.rendering import walk_linked_list
+from node.ledger.views.rendering import walk_consents
 
 KeyLinks = dict[bytes, tuple[bytes, ...]]
 """For each chart, those that its patient has linked with it."""
@@ -425,10 +425,7 @@ class ChartRelationStore:
 
 def has_active_exclusion(state: StateReader, patient: bytes) -> bool:
     """Tell whether a patient has an exclusion that nobody has ended."""
-    person = PEOPLE.get(state, patient)
-    rules = walk_linked_list(
-        person.newest_consent if isinstance(person, Patient) else None, partial(CONSENTS.get, state), 1 << 40
-    )
+    rules = walk_consents(state, patient)
     return any(rule.is_exclusion and rule.ended_ms is None for _, rule in rules)
 
 

@@ -37,7 +37,6 @@ from node.ledger.views.rendering import walk_linked_list
 log = logging.getLogger("caretrace.custody")
 
 LINKS_TOLD_MAX = 256
-_ALL = 1 << 40
 _SCANNED = ValueFamily(
     "the links of earlier releases are opened",
     SINGLE,
@@ -193,6 +192,6 @@ def _holders_to_tell(store: ChartRelationStore, state: StateReader, charts: Sequ
     for did in restricted | matches:
         if isinstance(person := PEOPLE.get(state, did), Patient):
             members.update(active_members_or_successors((person.member, *CUSTODIANS.get(state, did)), state))
-            for record, entry in walk_linked_list(person.newest_record, partial(RECORDS.get, state), _ALL):
+            for record, entry in walk_linked_list(person.newest_record, partial(RECORDS.get, state)):
                 members.update(serving_members(state, load_holders(state, record, entry)))
     return members

@@ -1,7 +1,6 @@
 """Stores under which MRNs each record arrived, and where it went when they moved to another chart."""
 
 from collections.abc import Collection, Sequence
-from functools import partial
 
 import msgspec
 
@@ -17,8 +16,7 @@ from node.hospital.vault.table_rules import (
     Stage,
 )
 from node.hospital.vault.tables import ValueFamily
-from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient
-from node.ledger.views.rendering import walk_linked_list
+from node.ledger.views.rendering import walk_records
 
 
 class RecordMove(msgspec.Struct, frozen=True):
@@ -78,9 +76,7 @@ def _adopt_record_moves(merger: Merger) -> None:
     old = RecordProvenance(merger.old)
     own = RecordProvenance(merger.own)
     for source in {source for patient in merger.patients for _, source in mrn_index.former_charts(patient)}:
-        person = PEOPLE.get(merger.state, source)
-        newest = person.newest_record if isinstance(person, Patient) else None
-        for record, _ in walk_linked_list(newest, partial(RECORDS.get, merger.state), 1 << 40):
+        for record, _ in walk_records(merger.state, source):
             if (move := old.record_move(record)) and move.result and not own.record_move(record):
                 own.keep_record_move(record, move)
 

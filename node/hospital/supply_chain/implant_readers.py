@@ -5,21 +5,19 @@ hold. An entry has no labels and no record, so the whole list is hidden if a den
 record of a device in her chart.
 """
 
-import sys
 from collections.abc import Iterator
-from functools import partial
 
 from msgspec.structs import replace
 
 from caretrace.protocol.declaring import StateReader
 from node.ledger.contracts.access_decisions import applicable_consents, build_practitioner_request, with_record_facts
-from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, Practitioner
+from node.ledger.contracts.entries import PEOPLE, Practitioner
 from node.ledger.contracts.policy import PolicyRequest, evaluate_consents
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.standing_denials import decide_by_standing_denials, find_standing_denials
 from node.ledger.contracts.treatment import TREATMENT_PURPOSE
 from node.ledger.views.activations import exclusions_of_account
-from node.ledger.views.rendering import walk_linked_list
+from node.ledger.views.rendering import walk_records
 
 
 def hides_devices(state: StateReader, chart: bytes, reader: bytes, time_s: int) -> bool:
@@ -51,9 +49,7 @@ def hides_devices(state: StateReader, chart: bytes, reader: bytes, time_s: int) 
 
 def _requests_about_devices(state: StateReader, chart: bytes, request: PolicyRequest) -> Iterator[PolicyRequest]:
     yield replace(request, category="device")
-    patient = PEOPLE.get(state, chart)
-    newest = patient.newest_record if isinstance(patient, Patient) else None
-    for record, entry in walk_linked_list(newest, partial(RECORDS.get, state), sys.maxsize):
+    for record, entry in walk_records(state, chart):
         about_record = with_record_facts(state, request, record, entry)
         if "device" in about_record.categories:
             yield about_record

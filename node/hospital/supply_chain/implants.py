@@ -14,9 +14,8 @@ Another hospital's implant, which this one *follows*, is named only while a cons
 """
 
 import logging
-import sys
 from collections.abc import Sequence
-from functools import cache, partial
+from functools import cache
 
 import msgspec
 import trio
@@ -35,11 +34,11 @@ from node.hospital.supply_chain.stock import SupplyChainError
 from node.hospital.supply_chain.stock_store.catalog import ProductCatalog
 from node.hospital.vault.errors import RowDamagedError, VaultError
 from node.ledger.contracts.access_decisions import applicable_consents
-from node.ledger.contracts.entries import CONSENTS, PEOPLE, Patient, member_and_predecessors
+from node.ledger.contracts.entries import member_and_predecessors
 from node.ledger.contracts.people import was_registered_without_key
 from node.ledger.contracts.policy import PolicyDecision, PolicyRequest, evaluate_consents
 from node.ledger.contracts.signers import is_unclaimed_patient
-from node.ledger.views.rendering import format_time_ms, walk_linked_list
+from node.ledger.views.rendering import format_time_ms, walk_consents
 
 NO_CONSENT = "the patient has not consented to implant tracking by {} (purpose PATSFTY)"
 
@@ -53,9 +52,7 @@ def _tracking_request(member: str, time_s: int) -> PolicyRequest:
 
 def _has_revoked(state: StateReader, patient: bytes, members: Sequence[str]) -> bool:
     """Tell whether a patient has revoked her newest consent that let one of some members know her devices."""
-    person = PEOPLE.get(state, patient)
-    newest = person.newest_consent if isinstance(person, Patient) else None
-    for consent, entry in walk_linked_list(newest, partial(CONSENTS.get, state), sys.maxsize):
+    for consent, entry in walk_consents(state, patient):
         as_granted = [(consent, replace(entry, ended_ms=None))]
         first_s = max(entry.time_ms // 1000, entry.provision.period.start or 0)
         if any(evaluate_consents(as_granted, _tracking_request(each, first_s)).is_permitted for each in members):

@@ -8,7 +8,6 @@ it: their own DID, the *account*, then acts for it. The ledger applies a consent
 gets *copies* of the account's consents, which the account signs as its delegate.
 """
 
-from functools import partial
 from typing import NamedTuple
 
 from caretrace.protocol.codes import DELEGATED
@@ -16,7 +15,7 @@ from caretrace.protocol.consent import ALWAYS, Provision
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.people import AppointGuardian
 from node.ledger.contracts.access_decisions import applicable_consents
-from node.ledger.contracts.entries import CONSENTS, GRANT_TERMS, PEOPLE, ConsentEntry, Patient
+from node.ledger.contracts.entries import GRANT_TERMS, ConsentEntry
 from node.ledger.contracts.policy import PolicyRequest
 from node.ledger.contracts.signers import (
     ACTIVATION_END_S,
@@ -25,10 +24,7 @@ from node.ledger.contracts.signers import (
     is_unclaimed_patient,
     was_activated_by,
 )
-from node.ledger.views.rendering import walk_linked_list
-
-# A limit that no list reaches.
-_ALL = 1 << 40
+from node.ledger.views.rendering import walk_consents
 
 
 class ConsentCopies(NamedTuple):
@@ -69,9 +65,7 @@ def unexpired_grants(state: StateReader, chart: bytes, time_s: int) -> dict[byte
 
 def unexpired_rules(state: StateReader, chart: bytes, time_s: int) -> list[tuple[bytes, ConsentEntry]]:
     """Like ``unexpired_grants``, with the exclusions. It also finds those that the ledger's index has dropped."""
-    patient = PEOPLE.get(state, chart)
-    newest = patient.newest_consent if isinstance(patient, Patient) else None
-    rules = walk_linked_list(newest, partial(CONSENTS.get, state), _ALL)
+    rules = walk_consents(state, chart)
     return [(consent, entry) for consent, entry in rules if time_s <= (entry.provision.period.end or time_s)]
 
 

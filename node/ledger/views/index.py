@@ -462,9 +462,9 @@ def _keys_of_patient(state: StateReader, patient: Patient) -> Iterator[bytes]:
     yield from _grantee_keys(did, DELEGATES.get(state, did))
     for team in filter(None, (CARE_TEAMS.get(state, each) for each in CARE_TEAM_LISTS.get(state, did))):
         yield from _grantee_keys(did, team.practitioners)
-    for consent, rule in walk_linked_list(patient.newest_consent, partial(CONSENTS.get, state), sys.maxsize):
+    for consent, rule in walk_linked_list(patient.newest_consent, partial(CONSENTS.get, state)):
         yield from _keys_of_consent(state, consent, rule)
-    for record, entry in walk_linked_list(patient.newest_record, partial(RECORDS.get, state), sys.maxsize):
+    for record, entry in walk_linked_list(patient.newest_record, partial(RECORDS.get, state)):
         yield from (
             _member_prefix(_RECORDS, each.member) + record for each in load_holders(state, record, entry).holders
         )

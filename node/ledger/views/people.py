@@ -254,7 +254,7 @@ def _ever_enrolled(state: StateReader, member: str, load: Callable[[bytes], Prac
     """Yield who came to a member from another one, and then its own chain. People stay in their first chain."""
     numbers = reversed(range(ARRIVAL_COUNTS.get(state, member)))
     yield from filter(None, (ARRIVALS.get(state, number, member) for number in numbers))
-    yield from (did for did, _ in walk_linked_list(NEWEST_PRACTITIONERS.get(state, member), load, sys.maxsize))
+    yield from (did for did, _ in walk_linked_list(NEWEST_PRACTITIONERS.get(state, member), load))
 
 
 # --- Moves ------------------------------------------------------------------------------------------------------------

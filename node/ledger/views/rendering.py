@@ -1,8 +1,10 @@
 """What all views use: formats ids, times and events, and reads lists in the state in pages."""
 
+import sys
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterator
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from typing import Any, Protocol, TypeVar, overload
 
 import msgspec
@@ -17,10 +19,14 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.refusals import explain
 from caretrace.protocol.treatment import GROUNDS
 from node.ledger.contracts.entries import (
+    CONSENTS,
     MEMBER_KEYS,
     MEMBERS,
+    PEOPLE,
     PREDECESSORS,
+    RECORDS,
     ConsentEntry,
+    Patient,
     Practitioner,
     ProposalEntry,
     RecordEntry,
@@ -148,7 +154,7 @@ EntryFilter = Callable[[bytes], bool] | None
 def walk_linked_list(
     newest: bytes | None,
     load: Callable[[bytes], T | None],
-    limit: int,
+    limit: int = sys.maxsize,
     before: bytes | None = None,
     entry_filter: EntryFilter = None,
 ) -> Iterator[tuple[bytes, T]]:
@@ -167,6 +173,19 @@ def walk_linked_list(
             limit -= 1
             yield newest, entry
         newest = entry.previous
+
+
+def walk_records(state: StateReader, patient: bytes) -> Iterator[tuple[bytes, RecordEntry]]:
+    """Yield all versions of a patient's records, the newest first; none for anybody else."""
+    person = PEOPLE.get(state, patient)
+    return walk_linked_list(person.newest_record if isinstance(person, Patient) else None, partial(RECORDS.get, state))
+
+
+def walk_consents(state: StateReader, patient: bytes) -> Iterator[tuple[bytes, ConsentEntry]]:
+    """Like ``walk_records``, for her consents and exclusions, also those that have ended."""
+    person = PEOPLE.get(state, patient)
+    newest = person.newest_consent if isinstance(person, Patient) else None
+    return walk_linked_list(newest, partial(CONSENTS.get, state))
 
 
 def load_numbered_list(

@@ -22,16 +22,13 @@ from caretrace.protocol.trail import subjects_of
 from node.hospital.member.threads import in_thread
 from node.hospital.records.release.guardian_limits import NOTHING_CLOSED
 from node.hospital.services import NodeServices
-from node.ledger.contracts.entries import ACCESSES, CONSENTS, PEOPLE, RECORDS, Patient
+from node.ledger.contracts.entries import ACCESSES, CONSENTS, RECORDS
 from node.ledger.views.delegates import DelegateViewer, RestrictedDelegate, find_delegate_restrictions
 from node.ledger.views.disclosure import StateWithDisclosurePermits
-from node.ledger.views.rendering import EntryFilter, walk_linked_list
+from node.ledger.views.rendering import EntryFilter, walk_records
 from node.ledger.views.trail import LedgerViewer
 from node.servers.api.authorization import caller_did, viewer_of, visibility_filter
 from node.servers.api.responses import ProblemError, hint_for_code, message_for_code
-
-# As a limit: all records of a chart.
-_ALL = 1 << 40
 
 
 def caller_if_restricted_delegate(
@@ -188,10 +185,7 @@ async def viewer_if_trail_filtered(
 
     def seen_records() -> frozenset[bytes]:
         state = services.ledger.state
-        person = PEOPLE.get(state, delegate.patient)
-        records = walk_linked_list(
-            person.newest_record if isinstance(person, Patient) else None, partial(RECORDS.get, state), _ALL
-        )
+        records = walk_records(state, delegate.patient)
         facts_of = services.ingest_components.twins.facts_finder()
         return frozenset(each for each, _ in records if delegate.sees_record(state, each, facts_of(each)))
 

@@ -67,9 +67,9 @@ from node.hospital.records.store.record_identity import (
     may_have_dropped_last_update,
 )
 from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError
-from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry, is_member_or_successor
+from node.ledger.contracts.entries import RECORDS, RecordEntry, is_member_or_successor
 from node.ledger.contracts.record_state import load_versions
-from node.ledger.views.rendering import walk_linked_list
+from node.ledger.views.rendering import walk_records
 
 log = logging.getLogger("caretrace.custody")
 
@@ -470,7 +470,6 @@ PAGE_S = 2.0
 """After this time, a request begins to move no further record."""
 _LINK = re.compile(f"{RECORD_URN}({IdKind.RECORD.prefix}{DIGIT}+)".encode())
 _UUID = re.compile(rb'"urn:uuid:([^"]+)"')
-_RECORDS_MAX = 1 << 40
 _UNREADABLE = (BlobError, SealError, BlobDamagedError, BlobNotFoundError, FhirError)
 # After these codes, and after an ``_UNREADABLE`` error, the record is blocked in the wrong chart, and the move goes on.
 # Any other error ends the request.
@@ -654,9 +653,7 @@ class MrnMover:
         state = self._components.ledger.state
         known = self._components.fact_store
         known.index_of(patient)
-        found = PEOPLE.get(state, patient)
-        newest = found.newest_record if isinstance(found, Patient) else None
-        listed = [record for record, _ in walk_linked_list(newest, partial(RECORDS.get, state), _RECORDS_MAX)]
+        listed = [record for record, _ in walk_records(state, patient)]
         deliveries = self._components.provenance.deliveries(listed)
         records = {}
         for record in reversed(listed):

@@ -15,7 +15,6 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from hashlib import blake2b
 from itertools import islice
 from secrets import randbits
@@ -59,15 +58,13 @@ from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError, Data
 from node.hospital.vault.table_rules import ONLY, PART_OF_RECORD, Drop, Key
 from node.hospital.vault.tables import ValueFamily
 from node.ledger.contracts.entries import (
-    PEOPLE,
     RECORDS,
-    Patient,
     RecordEntry,
     is_member_or_successor,
     member_and_predecessors,
 )
 from node.ledger.contracts.record_state import load_holders, load_versions
-from node.ledger.views.rendering import walk_linked_list
+from node.ledger.views.rendering import walk_records
 from storage.ledger import Ledger
 
 log = logging.getLogger("caretrace.custody")
@@ -79,7 +76,6 @@ LOADED_VERSIONS_MAX = 2048
 SMALL_BYTES_MAX = 4 << 20
 """Larger pictures of earlier releases are only opened when a content of the same length arrives."""
 AGAIN_S = 60.0
-_RECORDS_MAX = 1 << 40
 _PER_TURN = 20
 _ORIGIN = "index of facts"
 _COMPLETE = b"\x02"
@@ -371,10 +367,8 @@ class DeduplicationFactStore:
         # Ask for pending ones first, because a block may register them meanwhile.
         pending = () if listed.is_current else self.uploads.undecided()
         listed.load_changed()
-        person = PEOPLE.get(self.ledger.state, patient)
         added = list[bytes]()
-        newest = person.newest_record if isinstance(person, Patient) else None
-        for record, _ in walk_linked_list(newest, partial(RECORDS.get, self.ledger.state), _RECORDS_MAX):
+        for record, _ in walk_records(self.ledger.state, patient):
             if record == listed.newest:
                 break
             added.append(record)

@@ -19,7 +19,6 @@ from weakref import WeakKeyDictionary
 
 from node.formats.analysis.identity_keys import DeduplicationKeys
 from node.hospital.records.ingest.uploads import RecordMetadata
-from node.hospital.records.labels.usage import CHAIN_LENGTH_MAX
 from node.hospital.records.store.derivation_table import ConversionRoleFlags
 from node.hospital.records.store.held_records import HeldRecords
 from node.hospital.records.store.id_checks import (
@@ -135,7 +134,7 @@ class LostRecords:
     def _copied_between(self, newest: bytes | None, seen: bytes | None) -> Iterator[bytes]:
         state = self._ledger.state
         knowledge = self._held.knowledge()
-        for version, entry in walk_linked_list(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX):
+        for version, entry in walk_linked_list(newest, partial(RECORDS.get, state)):
             if version == seen:
                 return
             holders = members_with_valid_copy(state, version, load_holders(state, version, entry))
@@ -146,7 +145,7 @@ class LostRecords:
     def _lost_between(self, newest: bytes | None, seen: bytes | None) -> Iterator[tuple[bytes, LedgerRecordSummary]]:
         state = self._ledger.state
         knowledge = self._held.knowledge()
-        for version, _ in walk_linked_list(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX):
+        for version, _ in walk_linked_list(newest, partial(RECORDS.get, state)):
             if version == seen:
                 return
             if is_version_lost(self._data_keys, version) and (outline := knowledge.outline(version)):

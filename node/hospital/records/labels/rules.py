@@ -44,7 +44,7 @@ from node.hospital.records.labels.tags import (
     label_tag,
     label_tags,
 )
-from node.hospital.records.labels.usage import CHAIN_LENGTH_MAX, possible_label_key_holders
+from node.hospital.records.labels.usage import possible_label_key_holders
 from node.ledger.contracts.consent import CARE_TEAMS
 from node.ledger.contracts.entries import (
     CUSTODIANS,
@@ -70,7 +70,7 @@ def member_label_key_indexes(state: StateReader) -> dict[str, int]:
 
     Beyond 16 members, the indexes repeat.
     """
-    proposals = walk_linked_list(PROPOSAL_LIST.get(state).newest, partial(PROPOSALS.get, state), CHAIN_LENGTH_MAX)
+    proposals = walk_linked_list(PROPOSAL_LIST.get(state).newest, partial(PROPOSALS.get, state))
     accepted = sorted((each for _, each in proposals if each.ending == "accepted"), key=lambda each: each.ended_ms or 0)
     joined = [each.change.name for each in accepted if isinstance(each.change, Admit)]
     removed = [each.change.name for each in accepted if isinstance(each.change, Remove | Succeed)]

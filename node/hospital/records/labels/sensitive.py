@@ -1,15 +1,13 @@
 """Finds the records that an exclusion of a topic would cover, so that a patient sees them before they decide."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from functools import partial
 
 from caretrace.protocol.consent import Provision
 from caretrace.protocol.declaring import StateReader
-from node.hospital.records.labels.usage import CHAIN_LENGTH_MAX
-from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry
+from node.ledger.contracts.entries import RecordEntry
 from node.ledger.contracts.policy import CategoryLabelMask, RecordFacts
 from node.ledger.contracts.record_state import load_holders, load_record_facts, load_versions
-from node.ledger.views.rendering import walk_linked_list
+from node.ledger.views.rendering import walk_records
 
 GENETICS = "genetics"
 """The one topic that is a category. All others are labels."""
@@ -17,9 +15,7 @@ GENETICS = "genetics"
 
 def current_records(state: StateReader, patient: bytes) -> Iterator[tuple[bytes, RecordEntry]]:
     """Yield the newest version of each record of a patient, unless its erasure was requested."""
-    person = PEOPLE.get(state, patient)
-    newest = person.newest_record if isinstance(person, Patient) else None
-    for record, entry in walk_linked_list(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX):
+    for record, entry in walk_records(state, patient):
         if load_versions(state, record)[-1] == record and load_holders(state, record, entry).requested_ms is None:
             yield record, entry
 

@@ -14,7 +14,6 @@ from caretrace.protocol.consent import Provision
 from caretrace.protocol.declaring import StateReader
 from node.ledger.contracts.access_decisions import applicable_consents
 from node.ledger.contracts.entries import (
-    CONSENTS,
     CUSTODIANS,
     PEOPLE,
     RECORDS,
@@ -25,7 +24,7 @@ from node.ledger.contracts.policy import PolicyRequest, first_unmatched_criterio
 from node.ledger.contracts.record_state import load_holders
 from node.ledger.contracts.signers import DELEGATES, active_members_or_successors, may_act_for_patient
 from node.ledger.contracts.standing_denials import find_standing_denials
-from node.ledger.views.rendering import walk_linked_list
+from node.ledger.views.rendering import walk_consents, walk_linked_list, walk_records
 
 # ``nothing``: the patient has no labels. ``records``: only records have some. ``rules``: a consent or an exclusion has
 # some. In the last two cases, no label that counts was made with the key in question.
@@ -46,9 +45,7 @@ class RecordOrRuleTags(NamedTuple):
 
 def _rules_in_force(state: StateReader, patient: bytes, time_s: int) -> Iterator[Provision | None]:
     """Yield each rule, or None if it has ended; and then the exceptions that still bind treatments."""
-    person = PEOPLE.get(state, patient)
-    newest = person.newest_consent if isinstance(person, Patient) else None
-    for _, rule in walk_linked_list(newest, partial(CONSENTS.get, state), CHAIN_LENGTH_MAX):
+    for _, rule in walk_consents(state, patient):
         end_s = rule.provision.period.end
         yield rule.provision if rule.ended_ms is None and (end_s is None or time_s <= end_s) else None
     yield from (denial.provision for denial in find_standing_denials(state, patient))
@@ -78,7 +75,7 @@ async def find_labelled_rules_and_records(
     async with aclosing(find_label_rules(state, patient, time_s)) as rules:
         async for rule in rules:
             yield RecordOrRuleTags(None, frozenset(_tags_in(rule)))
-    records = walk_linked_list(person.newest_record, partial(RECORDS.get, state), CHAIN_LENGTH_MAX)
+    records = walk_linked_list(person.newest_record, partial(RECORDS.get, state))
     for number, (record, entry) in enumerate(records):
         if entry.tags and load_holders(state, record, entry).requested_ms is None:
             yield RecordOrRuleTags(entry.custodian, frozenset(entry.tags))
@@ -107,11 +104,8 @@ async def find_label_usage(
 
 def is_any_tag_used_since(state: StateReader, patient: bytes, height: int, known_tags: AbstractSet[bytes]) -> bool:
     """Tell whether a record or rule above a height has one of ``known_tags``, even if it was erased or has ended."""
-    person = PEOPLE.get(state, patient)
-    if not isinstance(person, Patient):
-        return False
-    records = walk_linked_list(person.newest_record, partial(RECORDS.get, state), CHAIN_LENGTH_MAX)
-    rules = walk_linked_list(person.newest_consent, partial(CONSENTS.get, state), CHAIN_LENGTH_MAX)
+    records = walk_records(state, patient)
+    rules = walk_consents(state, patient)
     tags = (record.tags for _, record in takewhile(lambda each: each[1].height > height, records))
     more_tags = (_tags_in(rule.provision) for _, rule in takewhile(lambda each: each[1].height > height, rules))
     return any(tag in known_tags for each in (*tags, *more_tags) for tag in each)

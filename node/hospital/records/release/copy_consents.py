@@ -19,7 +19,6 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.row_worker import RowFollowingWorker
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock
-from node.hospital.records.labels.usage import CHAIN_LENGTH_MAX
 from node.hospital.records.store.erasure import AGAIN_S, RecordErasureWorker
 from node.hospital.vault.change_feed import ChangeFeed
 from node.hospital.vault.data_keys import DataKeyStore
@@ -135,7 +134,7 @@ class CopyConsentWorker(RowFollowingWorker):
             self._patients.discard(patient)
             return []
         times = [until_s + 1 for until_s in copies.values()]
-        for _, consent in walk_linked_list(person.newest_consent, partial(CONSENTS.get, state), CHAIN_LENGTH_MAX):
+        for _, consent in walk_linked_list(person.newest_consent, partial(CONSENTS.get, state)):
             if consent.ended_ms is None:
                 times += _period_boundaries(consent.provision)
         if later := [each for each in times if each > time_s]:
@@ -146,7 +145,7 @@ class CopyConsentWorker(RowFollowingWorker):
         """Yield each copy that the ledger lists at this member, with the last second for which a law keeps it, or 0."""
         state = self._context.state
         member = self._context.member
-        for record, entry in walk_linked_list(patient.newest_record, partial(RECORDS.get, state), CHAIN_LENGTH_MAX):
+        for record, entry in walk_linked_list(patient.newest_record, partial(RECORDS.get, state)):
             if not is_member_or_successor(member, entry.custodian, state):
                 own = holder_entries_of(state, load_holders(state, record, entry), member)
                 if kept_until := [each.until_s or 0 for each in own if each.destroyed_ms is None]:

@@ -6,7 +6,7 @@ topics are hidden too. The holder of a record decides, and tells other members w
 
 from collections.abc import Iterator
 from datetime import UTC, date, datetime
-from functools import lru_cache, partial
+from functools import lru_cache
 from typing import NamedTuple
 
 import trio
@@ -27,7 +27,6 @@ from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import run_jobs_concurrently
 from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.records.labels.tags import decode_label_tags, unreadable_tags
-from node.hospital.records.labels.usage import CHAIN_LENGTH_MAX
 from node.hospital.records.store.held_records import HeldRecords, find_label_key
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
@@ -36,7 +35,7 @@ from node.ledger.contracts.people import was_registered_without_key
 from node.ledger.contracts.record_state import load_holders, load_record_facts, load_versions, serving_members
 from node.ledger.contracts.signers import DELEGATIONS, is_guardian
 from node.ledger.views.activations import is_activated_by
-from node.ledger.views.rendering import walk_linked_list
+from node.ledger.views.rendering import walk_records
 
 ADULT_AGE = 18
 FRESH_S = 10.0
@@ -178,9 +177,7 @@ class GuardianRecordFilter:
     def _records_of(self, patient: bytes) -> Iterator[tuple[bytes, RecordEntry, str]]:
         """Yield each record with the member that a reader asks first; the custodian if none serves it any more."""
         state = self._context.state
-        person = PEOPLE.get(state, patient)
-        newest = person.newest_record if isinstance(person, Patient) else None
-        for record, entry in walk_linked_list(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX):
+        for record, entry in walk_records(state, patient):
             yield record, entry, next(iter(serving_members(state, load_holders(state, record, entry))), entry.custodian)
 
     def _closed_here(self, guardian: bytes, patient: bytes) -> HiddenRecords:

@@ -11,11 +11,9 @@ An *excerpt* is a derived record with a part of an original's text. A *gap* is c
 """
 
 import logging
-import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from enum import IntFlag
-from functools import partial
 from typing import NamedTuple, TypeVar
 
 import msgspec
@@ -38,9 +36,9 @@ from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError
 from node.hospital.vault.table_rules import BY_RECORD, NO_NAMES, PART_OF_RECORD, Import, Key, Merger, With
 from node.hospital.vault.tables import MARK, ValueFamily
-from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry
+from node.ledger.contracts.entries import RECORDS, RecordEntry
 from node.ledger.contracts.record_state import load_holders, load_versions
-from node.ledger.views.rendering import walk_linked_list
+from node.ledger.views.rendering import walk_records
 
 ORDER_HISTORY = "MedicationRequest/order-"
 """Begins the name of an order number's history."""
@@ -178,9 +176,7 @@ def is_erasure_requested(state: StateReader, version: bytes) -> bool:
 
 def iter_chart_versions(state: StateReader, patient: bytes) -> Iterator[bytes]:
     """Yield all versions of a patient's records, the newest first."""
-    person = PEOPLE.get(state, patient)
-    newest = person.newest_record if isinstance(person, Patient) else None
-    return (version for version, _ in walk_linked_list(newest, partial(RECORDS.get, state), sys.maxsize))
+    return (version for version, _ in walk_records(state, patient))
 
 
 def role_in(location: Location) -> ConversionRoleFlags:

@@ -68,10 +68,10 @@ from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, Vau
 from node.hospital.vault.lru_cache import BoundedCache
 from node.hospital.vault.rows import INDEX
 from node.hospital.vault.store import ErasableRows, deferred_fsync
-from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, Patient, RecordEntry, member_and_predecessors
+from node.ledger.contracts.entries import CUSTODIANS, RECORDS, RecordEntry, member_and_predecessors
 from node.ledger.contracts.record_state import load_holders, load_record_classification, possible_day_range
 from node.ledger.views.people import all_patients
-from node.ledger.views.rendering import walk_linked_list
+from node.ledger.views.rendering import walk_records
 
 log = logging.getLogger("caretrace.custody")
 
@@ -309,9 +309,7 @@ class SearchIndex(Worker[bytes]):
     def _new_entries(self, patient: bytes, listed: Container[bytes]) -> list[SearchIndexEntry]:
         state = self._context.state
         new = list[SearchIndexEntry]()
-        person = PEOPLE.get(state, patient)
-        newest = person.newest_record if isinstance(person, Patient) else None
-        for record, entry in walk_linked_list(newest, lambda each: RECORDS.get(state, each), 1 << 40):
+        for record, entry in walk_records(state, patient):
             if record in listed:
                 break
             kinds = load_record_classification(state, record, entry)
