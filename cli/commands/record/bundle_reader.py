@@ -275,16 +275,18 @@ def _markup(path: Path, content: bytes) -> tuple[list[RawResource | None], Any]:
         except ValueError as error:
             raise BundleError(f"{path} is neither FHIR nor a CDA document that can be read: {error}") from None
         raise BundleError(f"{path} is neither FHIR nor a CDA document")
-    resources = None if CDA_ID in document else entries_in_xml(content)
-    if resources is None:
+    if CDA_ID in document:
         person = {name: value for name, value in document["contained"][0].items() if name != "id"}
         return [RawResource("Patient", json.dumps(person).encode()), RawResource("Composition", content)], None
+    if document["resourceType"] != "Bundle":
+        return [RawResource(printable(str(document["resourceType"])), content)], None
+    resources = entries_in_xml(content)
     kinds = (xml_to_resource(each.content) or {} for each in resources)
     found = [
         RawResource(printable(str(kind.get("resourceType", "unknown"))), each.content, each.url)
         for each, kind in zip(resources, kinds, strict=True)
     ]
-    return list(found), document.get("meta") if document["resourceType"] == "Bundle" else None
+    return list(found), document.get("meta")
 
 
 def _bundle_or_resources(

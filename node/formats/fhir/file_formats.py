@@ -180,15 +180,9 @@ def documents_in_xml(content: bytes) -> list[dict[str, Any]]:
     return found
 
 
-def entries_in_xml(content: bytes) -> list[XmlBundleEntry] | None:
-    """Return the resources of a FHIR Bundle in XML, or the only one of another FHIR document; None if it is no FHIR."""
-    try:
-        root = parse_xml(content)
-    except ValueError:
-        return None
-    if not root.tag.startswith(_FHIR):
-        return None
-    return _Entries().read(content) if local_name(root) == "Bundle" else [XmlBundleEntry(content, None)]
+def entries_in_xml(content: bytes) -> list[XmlBundleEntry]:
+    """Return the resources of a FHIR Bundle that ``xml_to_resource`` has read."""
+    return _Entries().read(content)
 
 
 class _Entries:

@@ -8,7 +8,7 @@ from xml.etree import ElementTree as ET
 
 from node.formats.fhir.elements import element_type
 from node.formats.fhir.file_formats import is_markup
-from node.formats.xml_tree import parse_xml
+from node.formats.xml_tree import local_name, parse_xml
 
 _FHIR = "{http://hl7.org/fhir}"
 _XHTML = "http://www.w3.org/1999/xhtml"
@@ -29,19 +29,15 @@ def json_of_xml(content: bytes) -> Json | None:
     return _resource(root) if root.tag.startswith(_FHIR) else None
 
 
-def _name(element: ET.Element) -> str:
-    return element.tag.rpartition("}")[2]
-
-
 def _resource(element: ET.Element) -> Json:
-    return {"resourceType": _name(element)} | _fields(element, _name(element))
+    return {"resourceType": local_name(element)} | _fields(element, local_name(element))
 
 
 def _fields(element: ET.Element, kind: str) -> Json:
     found: Json = {name: value for name, value in element.attrib.items() if name in ("id", "url")}
     children = dict[str, list[ET.Element]]()
     for child in element:
-        children.setdefault(_name(child), []).append(child)
+        children.setdefault(local_name(child), []).append(child)
     for name, same in children.items():
         # Elements that R4 lacks, or that it does not let repeat, are kept as they are: nothing may be lost.
         inner, is_list = element_type(kind, name) or ("", False)
@@ -56,7 +52,7 @@ def _fields(element: ET.Element, kind: str) -> Json:
 
 
 def _value(element: ET.Element, kind: str, *, is_primitive: bool) -> Any:
-    if _name(element) == "div":
+    if local_name(element) == "div":
         return _narrative(element)
     if is_primitive:
         return _primitive(element.attrib["value"], kind) if "value" in element.attrib else None
@@ -74,7 +70,7 @@ def _primitive(text: str, kind: str) -> Any:
 
 def _narrative(div: ET.Element) -> str:
     for each in div.iter():
-        each.tag = _name(each)
+        each.tag = local_name(each)
         each.attrib = {"{" + name if "}" in name else name: value for name, value in each.items()}
     div.tail = None
     div.set("xmlns", _XHTML)

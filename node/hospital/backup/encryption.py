@@ -3,7 +3,6 @@
 The machine that creates backups cannot decrypt them. The private key is an ``age`` file too, under a passphrase.
 """
 
-import json
 import os
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -16,6 +15,7 @@ from pyrage import passphrase as by_passphrase
 from pyrage import x25519
 
 from caretrace.keys.private_file import PrivateFileError, read_private, write_private
+from caretrace.text import EncodingError, decode_text
 from node.hospital.backup.sets import BackupError
 
 _KEY_BYTES_MAX = 64 * 1024
@@ -57,7 +57,7 @@ def load_backup_key(path: Path, ask_passphrase: Callable[[], bytes]) -> list[x25
         raise BackupError("keyfile.not_private", str(error)) from None
     except pyrage.DecryptError:
         raise BackupError("passphrase.wrong", f"wrong passphrase for {path}") from None
-    except (pyrage.IdentityError, UnicodeDecodeError):
+    except (pyrage.IdentityError, EncodingError):
         identities = []
     if not identities:
         raise BackupError("backup.no_key", f"{path} is not a private backup key (an age identity)")
@@ -66,9 +66,7 @@ def load_backup_key(path: Path, ask_passphrase: Callable[[], bytes]) -> list[x25
 
 def _text_lines(data: bytes) -> list[str]:
     """Return the lines with text, however an editor or PowerShell has saved them."""
-    # JSON's detection fits each text that begins with ASCII.
-    text = data.decode(json.detect_encoding(data))
-    return [line.strip() for line in text.splitlines() if line.strip()]
+    return [line.strip() for line in decode_text(data).splitlines() if line.strip()]
 
 
 def _decrypt_key_file(path: Path, data: bytes, passphrase: str) -> bytes:

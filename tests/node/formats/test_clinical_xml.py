@@ -68,7 +68,7 @@ def test_the_resources_of_a_bundle_in_xml_stand_alone_in_their_own_words(encodin
         <f:family value="Müller"/></f:name></f:Patient></f:resource></f:entry>
         <f:entry><f:resource>{CONDITION}</f:resource></f:entry></f:Bundle>"""
 
-    person, condition = entries_in_xml(bundle.encode(encoding)) or ()
+    person, condition = entries_in_xml(bundle.encode(encoding))
 
     assert person.url == "urn:uuid:1"
     assert read_file_as_resource(person.content) == {"resourceType": "Patient", "id": "5", "name": {"family": "Müller"}}
@@ -76,7 +76,6 @@ def test_the_resources_of_a_bundle_in_xml_stand_alone_in_their_own_words(encodin
         None,
         read_file_as_resource(CONDITION.encode()),
     )
-    assert entries_in_xml(CDA.encode()) is None
 
 
 @pytest.mark.parametrize(
