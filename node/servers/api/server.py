@@ -281,12 +281,6 @@ async def _reject_connection(stream: trio.abc.Stream) -> None:
     await trio.aclose_forcefully(stream)
 
 
-def address_of(listener: socket.socket) -> tuple[str, int]:
-    """Return host and port of a TCP listener, which the system chose if the port was 0."""
-    name: Any = listener.getsockname()
-    return name[0], name[1]
-
-
 # --- Limits on simultaneous requests, and on their headers -----------------------------------------------------------
 # Attack: a client sends without end, or keeps many requests open, so that the node has no memory or time for consensus,
 # which runs on the same loop.

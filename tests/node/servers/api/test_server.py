@@ -19,7 +19,7 @@ from starlette.routing import Route
 
 from node.servers.api.app import create_health_app
 from node.servers.api.responses import StreamedResponse, Write
-from node.servers.api.server import ListenError, address_of, listen_tcp, listen_unix, serve
+from node.servers.api.server import ListenError, listen_tcp, listen_unix, serve
 from tests.support.api_server import asking, raw_exchange, served
 
 
@@ -95,7 +95,7 @@ def test_a_folder_that_is_not_there_is_one_clear_error(tmp_path: Path) -> None:
 
 def test_a_taken_port_is_one_clear_error() -> None:
     with listen_tcp("127.0.0.1", 0) as first:
-        host, port = address_of(first)
+        host, port = first.getsockname()
 
         with pytest.raises(ListenError, match=f"cannot listen on {host}:{port}: the port is in use"):
             listen_tcp(host, port)
@@ -116,7 +116,7 @@ async def test_tcp_answers_health_and_nothing_else_but_figures_where_they_are_wa
     reasons: list[str] = []
     listener = listen_tcp("127.0.0.1", 0)
     stop = trio.Event()
-    host, port = address_of(listener)
+    host, port = listener.getsockname()
 
     async with trio.open_nursery() as nursery:
 

@@ -17,7 +17,7 @@ from starlette.responses import PlainTextResponse
 from caretrace.keys.certificates import CertificateError
 from caretrace.keys.server_certificate import ServerCertificate
 from node.servers.api.proxies import TrustedProxyMiddleware
-from node.servers.api.server import address_of, listen_tcp, serve
+from node.servers.api.server import listen_tcp, serve
 from node.settings.config import ConfigError, parse_config, serves_users_over_tcp
 from tests.support.tls_proxy import make_certificate
 
@@ -33,7 +33,7 @@ async def tells_client(scope: Any, receive: Any, send: Any) -> None:
 async def with_tls(app: Any, own: Path, connections_max: int = 8) -> AsyncIterator[int]:
     listener = listen_tcp("127.0.0.1", 0)
     certificate = ServerCertificate(own, own.with_suffix(".key"))
-    port = address_of(listener)[1]
+    port = listener.getsockname()[1]
     stop = trio.Event()
     async with trio.open_nursery() as nursery:
         await nursery.start(
