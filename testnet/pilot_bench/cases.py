@@ -15,7 +15,7 @@ from testnet.gateway_bench import INDEX_SAVED_S
 from testnet.histories.codes import CHEMISTRY
 from testnet.histories.hl7 import result_message
 from testnet.histories.model import Panel
-from testnet.machine import cpu_seconds_by_process, memory_mib
+from testnet.machine import memory_mib
 from testnet.pilot.feeds import MllpSender
 from testnet.pilot.network import await_backlogs
 from testnet.pilot_bench.matched import MatchedCharts
@@ -85,7 +85,7 @@ class _SerialFeed:
         preliminary = [(patient, ward.new_panel("preliminary")) for patient in singly_fed]
         final = [(patient, ward.final_version(panel)) for patient, panel in preliminary]
         with distant_hospitals(ward.cluster):
-            cpu_before_s = self._cpu_seconds()
+            cpu_before_s = self._ward.cpu_seconds()
             began = time.monotonic()
             waits_s = [self._send(*each) for each in burst]
             await_backlogs(ward.cluster)
@@ -93,7 +93,7 @@ class _SerialFeed:
             metrics = {
                 "ack_ms": round(statistics.median(waits_s) * 1000, 1),
                 "per_second": round(len(burst) / took_s, 1),
-                "cpu_ms": round((self._cpu_seconds() - cpu_before_s) / len(burst) * 1000, 1),
+                "cpu_ms": round((self._ward.cpu_seconds() - cpu_before_s) / len(burst) * 1000, 1),
             }
             if has_single_messages:
                 metrics |= self._compare_versions(preliminary, final)
@@ -162,9 +162,6 @@ class _SerialFeed:
         self._sender.send(message)
         return time.monotonic() - began
 
-    def _cpu_seconds(self) -> float:
-        return sum(cpu_seconds_by_process(self._ward.cluster).values())
-
     def _idle_cpu_ms(self) -> float:
         return self._median_gross_cpu_ms([lambda: None] * _IDLE_REPEATS)
 
@@ -175,11 +172,11 @@ class _SerialFeed:
     def _median_gross_cpu_ms(self, operations: list[Callable[[], object]]) -> float:
         used_s = []
         for operation in operations:
-            before_s = self._cpu_seconds()
+            before_s = self._ward.cpu_seconds()
             operation()
             time.sleep(_USUAL_BACKLOG_S)  # Asking for the backlog costs processor time too.
             await_backlogs(self._ward.cluster)
-            used_s.append(self._cpu_seconds() - before_s)
+            used_s.append(self._ward.cpu_seconds() - before_s)
         return statistics.median(used_s) * 1000
 
 

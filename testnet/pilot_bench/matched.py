@@ -9,7 +9,6 @@ from typing import NamedTuple
 
 from caretrace.client.errors import CareTraceError
 from testnet.histories.hl7 import result_message
-from testnet.machine import cpu_seconds_by_process
 from testnet.pilot.feeds import MllpSender
 from testnet.pilot.network import await_backlogs
 from testnet.pilot_bench.ward import CHART_TYPES, RESULTS, Inpatient, Physician, Ward, facts_of
@@ -57,7 +56,7 @@ class MatchedCharts:
         await_backlogs(self._ward.cluster)
 
     def _open_charts(self, physician: Physician) -> _Cost:
-        cpu_before_s = self._cpu_seconds()
+        cpu_before_s = self._ward.cpu_seconds()
         began = time.monotonic()
         with ThreadPoolExecutor(_CHARTS * len(CHART_TYPES)) as pool:
             searches = [
@@ -67,7 +66,7 @@ class MatchedCharts:
             ]
         for search in searches:
             search.result()
-        return _Cost(time.monotonic() - began, self._cpu_seconds() - cpu_before_s)
+        return _Cost(time.monotonic() - began, self._ward.cpu_seconds() - cpu_before_s)
 
     def _search(self, patient: Inpatient, physician: Physician, kind: str) -> None:
         search = self._ward.search(patient, physician, kind)
@@ -76,6 +75,3 @@ class MatchedCharts:
         if search.status != HTTPStatus.OK or not is_complete:
             detail = f"status {search.status}, gaps {search.gaps}"
             raise CareTraceError("bench.failed", f"the search for {kind} of {patient.mrn} is incomplete: {detail}")
-
-    def _cpu_seconds(self) -> float:
-        return sum(cpu_seconds_by_process(self._ward.cluster).values())

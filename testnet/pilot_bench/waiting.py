@@ -19,7 +19,6 @@ from node.formats.fhir.elements import URI_SYSTEM
 from testnet.chart_page import ChartPageClient
 from testnet.histories.codes import CHEMISTRY
 from testnet.histories.hl7 import result_message
-from testnet.machine import cpu_seconds_by_process
 from testnet.pilot.feeds import MllpSender
 from testnet.pilot.network import await_backlogs
 from testnet.pilot_bench.ward import CHART_TYPES, Inpatient, Physician, Ward
@@ -117,10 +116,10 @@ class WaitForChart:
 
     def _cost_of(self, read: _Read, chart: _Chart) -> _Cost:
         height = self._height()
-        cpu_before_s = self._cpu_seconds()
+        cpu_before_s = self._ward.cpu_seconds()
         seconds = read(chart)
         time.sleep(_LAST_BLOCK_S)
-        cpu_s = self._cpu_seconds() - cpu_before_s
+        cpu_s = self._ward.cpu_seconds() - cpu_before_s
         return _Cost(seconds, cpu_s, self._height() - height)
 
     def _open_page(self, page: ChartPageClient, chart: _Chart) -> float:
@@ -150,9 +149,6 @@ class WaitForChart:
 
     def _height(self) -> int:
         return int(self._ward.operator().get("/v1/status", Json)["height"])
-
-    def _cpu_seconds(self) -> float:
-        return sum(cpu_seconds_by_process(self._ward.cluster).values())
 
 
 def _require_whole(chart: _Chart, records: int) -> None:

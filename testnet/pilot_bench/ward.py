@@ -37,6 +37,7 @@ from testnet.histories.model import (
     ReportStatus,
     Visit,
 )
+from testnet.machine import cpu_seconds_by_process
 from testnet.pilot.feeds import await_chart, send_history
 from testnet.pilot_bench.history_check import ChartHistory, Delivery, Fact, Search, Trail, Write, is_temporary_failure
 
@@ -133,6 +134,10 @@ class Ward:
         self._physicians = count()
         self._tokens: dict[tuple[int | str, int], str] = {}
         """By physician or hospital, and by the period in which they are used."""
+
+    def cpu_seconds(self) -> float:
+        """Return the processor time that all nodes and gateways have used."""
+        return sum(cpu_seconds_by_process(self.cluster).values())
 
     # --- Invented data ---
 

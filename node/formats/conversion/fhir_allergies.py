@@ -7,7 +7,7 @@ sensitive, or the allergy is not fully understood. An allergy that has ended or 
 from node.formats.conversion.datatypes import drop_empty
 from node.formats.conversion.facts import ClinicalFact, Conversion, Json
 from node.formats.conversion.sensitive_allergies import build_stand_in, is_current_allergy, without_sensitive_text
-from node.formats.fhir.elements import values_at
+from node.formats.fhir.elements import objects_at, values_at
 
 _DATES = ("onsetDateTime", "onsetPeriod", "lastOccurrence", "recordedDate")
 _CODED = ("clinicalStatus", "verificationStatus", "type", "category", "criticality", "code")
@@ -18,13 +18,13 @@ def redact_fhir_allergy(allergy: Json, record: str, *, hides_substance: bool = F
 
     Only known elements are copied: a narrative, an extension, a recorder or a visit may all reveal the topic.
     """
-    reactions = _objects_at(allergy, "reaction")
+    reactions = objects_at(allergy, "reaction")
     comments = (*values_at(allergy, "note.text"), *values_at(allergy, "reaction.note.text"))
     copy = _select(allergy, "resourceType", *_CODED)
     copy["reaction"] = [*map(_copy_reaction, reactions)]
     copy["note"] = [{"text": str(text)} for text in (*values_at(allergy, "reaction.description"), *comments)]
 
-    substances = [*_objects_at(allergy, "code"), *_objects_at(allergy, "reaction.substance")]
+    substances = [*objects_at(allergy, "code"), *objects_at(allergy, "reaction.substance")]
     has_modifier = any("modifierExtension" in each for each in (allergy, *reactions))
     is_understood = substances and all(map(_has_name, substances)) and not has_modifier
     redacted = without_sensitive_text(copy) if is_understood and not hides_substance else None
@@ -42,17 +42,13 @@ def stand_in_for_fhir_allergy(allergy: Json, record: str) -> Conversion:
 
 
 def _copy_reaction(reaction: Json) -> Json:
-    signs = [*filter(_has_name, _objects_at(reaction, "manifestation"))]
+    signs = [*filter(_has_name, objects_at(reaction, "manifestation"))]
     return _select(reaction, "substance", "severity", "onset") | {"manifestation": signs}
 
 
 def _has_name(concept: Json) -> bool:
     """The topic of a code without a name cannot be judged."""
     return any(values_at(concept, "text")) or any(values_at(concept, "coding.display"))
-
-
-def _objects_at(element: Json, path: str) -> list[Json]:
-    return [each for each in values_at(element, path) if isinstance(each, dict)]
 
 
 def _select(element: Json, *names: str) -> Json:

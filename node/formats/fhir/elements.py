@@ -84,6 +84,11 @@ def values_at(resource: dict[str, Any], path: str) -> Iterator[Any]:
     return iter(found)
 
 
+def objects_at(resource: dict[str, Any], path: str) -> list[dict[str, Any]]:
+    """Return those of the ``values_at`` a path that are objects."""
+    return [each for each in values_at(resource, path) if isinstance(each, dict)]
+
+
 @lru_cache(maxsize=4096)
 def _steps(path: str) -> tuple[tuple[str, ...], ...]:
     """Return the names that each step of a path may have. Ingesting one record follows about a hundred paths."""

@@ -12,7 +12,7 @@ from typing import Any
 from caretrace.clinical.codes import LOINC, canonical_code_system, normalise_code
 from caretrace.tables import NoHeaderError, TableError, find_table, lines_of
 from caretrace.text import decode_ascii_values, has_undecoded_bytes
-from node.formats.fhir.elements import values_at
+from node.formats.fhir.elements import objects_at
 from node.formats.xlsx import WorkbookError, is_workbook, read_single_sheet, visible_files
 from node.hospital.research.deidentify import LocalCodes
 
@@ -119,15 +119,11 @@ def _of_table(text: str) -> Iterator[_Mapping]:
 
 
 def _of_concept_map(resource: dict[str, Any]) -> Iterator[_Mapping]:
-    for group in _objects(resource, "group"):
+    for group in objects_at(resource, "group"):
         if canonical_code_system(str(group.get("target"))) != LOINC:
             continue
-        for element in _objects(group, "element"):
+        for element in objects_at(group, "element"):
             code = str(element.get("code", ""))
-            for target in _objects(element, "target"):
+            for target in objects_at(element, "target"):
                 if target.get("equivalence", target.get("relationship")) in _SAME and "dependsOn" not in target:
                     yield f"element {code!r}", str(group.get("source", "")), code, str(target.get("code", ""))
-
-
-def _objects(value: dict[str, Any], name: str) -> Iterator[dict[str, Any]]:
-    return (each for each in values_at(value, name) if isinstance(each, dict))

@@ -26,7 +26,6 @@ from typing import Any, assert_never
 
 from msgspec.structs import replace
 
-from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.treatment import Reason
 from node.formats.fhir.patient_matching import Demographics, IdentityTraits, traits_of
 from node.hospital.ehr.identity.discovery import PatientDiscoveryWorker, is_hospital_of_chart
@@ -49,8 +48,8 @@ from node.hospital.people.mpi_store import MpiStore, find_chart_by_mrns, mrn_wit
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.person import BY_MERGE, Person, has_direct_match, may_inherit_match, merged_group, person_of
 from node.hospital.people.unclaimed import OBJECTED, PatientRegistrationError
-from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, Patient, is_member_or_successor
-from node.ledger.contracts.record_state import require_record
+from node.hospital.records.search.snapshot import newest_record_height
+from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, is_member_or_successor
 from node.ledger.contracts.signers import is_unclaimed_patient
 from node.ledger.views.activations import activating_account
 
@@ -60,12 +59,6 @@ _BY_OTHER_HOSPITAL = "the other hospital"
 def _rests_on_merge(link: ChartLink) -> bool:
     """The other hospital makes an inherited match a possible one, without traits, if the two people are not alike."""
     return link.by == BY_MERGE or (link.grade == "possible" and not (link.by or link.traits))
-
-
-def _newest_record_height(state: StateReader, chart: bytes) -> int:
-    patient = PEOPLE.get(state, chart)
-    newest = patient.newest_record if isinstance(patient, Patient) else None
-    return require_record(state, newest).height if newest else 0
 
 
 class MasterPatientIndex:
@@ -555,7 +548,7 @@ class MasterPatientIndex:
         if link is None:
             return []
         height = link.merge_height
-        if all(_newest_record_height(self._context.state, each) <= height for each in (first, second)):
+        if all(newest_record_height(self._context.state, each) <= height for each in (first, second)):
             return []
         # There is no height if only the desk has merged them, or release 0.8.0 has.
         pairs = ((first, second), (second, first))

@@ -5,8 +5,9 @@ height, and see the versions that were current there. Permissions always come fr
 """
 
 from caretrace.protocol.declaring import StateReader
-from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient
+from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_versions
+from node.ledger.views.rendering import walk_records
 
 NEWEST_HEIGHT = 1 << 62
 """Above every block."""
@@ -24,8 +25,11 @@ def version_at(state: StateReader, record: bytes, height: int) -> bytes | None:
     return next((each for each in newest_first if is_registered_at(state, each, height)), None)
 
 
+def newest_record_height(state: StateReader, patient: bytes) -> int:
+    """Return the block that has added the last record or correction to a chart; 0 if it has none."""
+    return next((entry.height for _, entry in walk_records(state, patient)), 0)
+
+
 def has_records_above(state: StateReader, patient: bytes, height: int) -> bool:
     """Tell whether a later block has added a record or a correction to a chart."""
-    person = PEOPLE.get(state, patient)
-    newest = person.newest_record if isinstance(person, Patient) else None
-    return newest is not None and not is_registered_at(state, newest, height)
+    return newest_record_height(state, patient) > height

@@ -134,10 +134,7 @@ def _convert_others_again(workspace: PlanningWorkspace, order: ClinicalFactHisto
     if all(each.event == _RESULTS for each in order.statements):
         return
     has_changed = _find_outcomes(workspace.earlier_statements[order.name]) != _find_outcomes(order.statements)
-    workspace.cache.outdates_earlier_plans |= has_changed
-    originals = (each.original for each in order.statements if each.is_current)
-    # One that is not done was interrupted.
-    workspace.convert_again(each for each in originals if has_changed or not workspace.row_of(each).is_done)
+    workspace.convert_history_again(order, has_changed=has_changed)
 
 
 def _without_repeated_reports(workspace: PlanningWorkspace, conversion: Conversion, scope: str) -> Conversion:

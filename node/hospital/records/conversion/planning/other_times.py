@@ -48,10 +48,7 @@ def mark_other_times(workspace: PlanningWorkspace, named: Sequence[_Named], scop
             doubts = _find_doubts(history.statements)
             notes |= doubts
             has_changed = doubts != _find_doubts(workspace.earlier_statements[name])
-            workspace.cache.outdates_earlier_plans |= has_changed
-            originals = (each.original for each in history.statements if each.is_current)
-            # One that is not done was interrupted.
-            workspace.convert_again(each for each in originals if has_changed or not workspace.row_of(each).is_done)
+            workspace.convert_history_again(history, has_changed=has_changed)
     for _, names, order in orders:
         for fact in (each for each in _results_of(order) if notes.get(names[each]) and _has_value(workspace, each)):
             workspace.revised[fact] = mark_doubtful(workspace.revised.get(fact, fact.resource), notes[names[fact]])

@@ -91,10 +91,7 @@ def _convert_dependents_again(workspace: PlanningWorkspace, visit: ClinicalFactH
     if not (was_ever_cancelled and has_own_event):
         return
     has_changed = _find_outcomes(workspace.earlier_statements[visit.name]) != _find_outcomes(visit.statements)
-    workspace.cache.outdates_earlier_plans |= has_changed
-    originals = (each.original for each in visit.statements if each.is_current)
-    # One that is not done was interrupted.
-    workspace.convert_again(each for each in originals if has_changed or not workspace.row_of(each).is_done)
+    workspace.convert_history_again(visit, has_changed=has_changed)
 
 
 def _with_agreeing_stay(workspace: PlanningWorkspace, conversion: Conversion) -> Conversion:

@@ -208,6 +208,12 @@ class PlanningWorkspace:
                 self.row_of(other).is_done = False
                 self.plan.others.add(load_versions(self.state, other)[0])
 
+    def convert_history_again(self, history: ClinicalFactHistory, *, has_changed: bool) -> None:
+        """Have a history's other originals converted, if its outcome has changed or they were interrupted."""
+        self.cache.outdates_earlier_plans |= has_changed
+        originals = (each.original for each in history.statements if each.is_current)
+        self.convert_again(each for each in originals if has_changed or not self.row_of(each).is_done)
+
     def build_event(self, conversion: Conversion, value: str) -> SourceFactStatement:
         """Return a statement about an order or a list. It has no content, so it becomes no record."""
         return SourceFactStatement(
