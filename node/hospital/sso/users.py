@@ -21,13 +21,14 @@ import errno
 import logging
 import os
 import re
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
 from threading import Lock
 from typing import Annotated, NamedTuple
+from weakref import WeakValueDictionary
 
 import msgspec
 import trio
@@ -424,7 +425,7 @@ class UserEnrolmentService:
         self._keys = keys
         self._sender = sender
         self._recogniser = LoginRecogniser(services)
-        self._enrolling: dict[tuple[str, str], trio.Lock] = {}
+        self._enrolling = WeakValueDictionary[tuple[str, str], trio.Lock]()
         self._opened: dict[tuple[str, str], StaffSecretKeys] = {}
         self._opened_since_s = 0
 
@@ -563,17 +564,9 @@ class UserEnrolmentService:
         payload = EnrolWithKeeper(keys.sealing_key, role, *period, kept_by_member=True)
         require_accepted(await self._sender.commit(payload, [keys.signing, self._services.custodian.service_seed]))
 
-    @asynccontextmanager
-    async def _alone(self, login: VerifiedUserLogin) -> AsyncIterator[None]:
+    def _alone(self, login: VerifiedUserLogin) -> trio.Lock:
         """Enrol a person only once, even if their EHR sends its first thirty requests at once."""
-        who = login.issuer, login.subject
-        lock = self._enrolling.setdefault(who, trio.Lock())
-        try:
-            async with lock:
-                yield
-        finally:
-            if not lock.locked():
-                self._enrolling.pop(who, None)
+        return self._enrolling.setdefault((login.issuer, login.subject), trio.Lock())
 
 
 def alert_on_many_new_users(metrics: Metrics, new_per_day: int, count: int) -> None:

@@ -6,9 +6,9 @@ release has a trace: the first has the serving, and each later one its entry in 
 """
 
 import logging
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -56,23 +56,16 @@ class ServingRecorder:
         self._note_repeats = note_repeats
         self._with_disclosures = StateWithDisclosurePermits(context.ledger)
         self._served_in = BoundedCache[bytes, bytes](SERVINGS_KEPT)
-        self._serving: dict[bytes, trio.Lock] = {}
+        self._serving = WeakValueDictionary[bytes, trio.Lock]()
         # The permits that this node is serving, or has served without releasing the key, with their ends. After a
         # restart they are unknown, and a release counts as a repeated one.
         self._unreleased: dict[bytes, int] = {}
         # By permit: the transaction that was submitted with its request.
         self._early_servings: dict[bytes, bytes] = {}
 
-    @asynccontextmanager
-    async def turn(self, access: bytes) -> AsyncIterator[None]:
+    def turn(self, access: bytes) -> trio.Lock:
         """Serve an access only once, even if it is requested twice at the same time."""
-        lock = self._serving.setdefault(access, trio.Lock())
-        try:
-            async with lock:
-                yield
-        finally:
-            if not lock.locked():
-                self._serving.pop(access, None)
+        return self._serving.setdefault(access, trio.Lock())
 
     def has_begun(self, accesses: Iterable[bytes]) -> bool:
         """Tell whether one of these permits is being served, or is served and its key not released yet."""
