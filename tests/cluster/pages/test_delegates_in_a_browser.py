@@ -179,6 +179,7 @@ def test_what_a_parent_presses_lands_on_the_child_once_after_reloads_and_outages
 
         phone.open(f"{page}#let-in")
         choose_hospital(phone, "West Hospital")
+        phone.see("#next")
         network.ask("patient", "end-delegation", "--patient", "mia", "--to", "eva", *at_north)
         share_now(phone)
         phone.see("#said", "You may no longer do this for them")
