@@ -309,7 +309,8 @@ async def test_a_record_that_only_may_belong_to_a_lost_excluded_one_is_a_gap(pla
     clearance = play.node.release_policies.for_request().of_record(other, play.node.held_records.known(other))
 
     def refusal(covers: object) -> str:
-        return clearance.for_search(play.chain.kept.state, b"", SimpleNamespace(covers=covers), 0)
+        rights = SimpleNamespace(covers=covers, without_grants=lambda _: rights)
+        return clearance.for_search(play.chain.kept.state, b"", rights, 0)
 
     assert refusal(lambda _, known: report not in known.together) == "record.damaged"
     assert refusal(lambda *_: False) == "consent.denied"
