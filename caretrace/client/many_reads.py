@@ -1,11 +1,18 @@
-"""Reads many records. Up to 64 of one patient at one hospital share a permit, a response and a confirmation.
+"""Reads many records of one patient, in few blocks.
 
 Each record is still checked separately, as by ``read_record``. Before protocol version 2, each is also requested
 separately. The ledger is not asked for records that it would refuse.
 
-A *batch* has the steps of ``reading``: the ledger permits, the custodian serves the keys, and the reader confirms. A
-record that a batch leaves without a result is then read by itself. So each record gets a reading or an error.
-``node/web/js/records.js`` does the same for the web pages, with its own copy of ``_BY_ITSELF``.
+A *round* has up to 512 records of one custodian. Its transactions are sent together, so they share their blocks. Each
+way takes the records that the one before has left without a result. So each record gets a reading or an error.
+
+1. For a practitioner who wants more than one batch, the custodian *discloses* them: one transaction permits and serves
+   a *page* of up to 200. Nobody confirms a disclosure. Nodes refuse those of patients.
+2. A *batch* of up to 64 has the steps of ``reading``: the ledger permits, the custodian or a holder of copies serves
+   the keys, and the reader confirms. The trail then also shows a read that is withheld.
+3. A record is read by itself.
+
+``node/web/js/records.js`` has the last two for the web pages, with its own copy of ``_BY_ITSELF``.
 """
 
 import time
@@ -13,23 +20,29 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import replace
+from functools import partial
 from io import BytesIO
-from itertools import groupby
-from operator import attrgetter
+from itertools import groupby, repeat
+from operator import attrgetter, call
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
-from caretrace.answers.access import ServedRead, ServedReads
+from caretrace.answers.access import DisclosedRead, DisclosedReads, ServedRead, ServedReads
 from caretrace.answers.consent import ReadsCheck
+from caretrace.answers.ledger import Submission
 from caretrace.answers.record import Record
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.fetching import fetch_ciphertext, open_resumable_download, retry_on_transient_errors
+from caretrace.client.fetching import (
+    TRANSIENT_ERRORS,
+    fetch_ciphertext,
+    open_resumable_download,
+    retry_on_transient_errors,
+)
 from caretrace.client.http import from_hex
-from caretrace.client.lookup import call_operation, resolve_id_prefix
+from caretrace.client.lookup import call_operation, fetch_member, resolve_id_prefix
 from caretrace.client.outage import is_in_outage
 from caretrace.client.provisions import parse_purpose
 from caretrace.client.reading import (
-    ContentDigest,
     Reading,
     ReadRequest,
     Writable,
@@ -42,19 +55,31 @@ from caretrace.client.reading import (
     require_own_hospital_node,
     unwrap_record_key,
 )
-from caretrace.client.receipts import Receipt
+from caretrace.client.receipts import Receipt, fetch_receipt
 from caretrace.client.sending import encode_transaction_body
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
-from caretrace.client.writing import await_commit, commit
+from caretrace.client.writing import await_commit
 from caretrace.keys.did import encode_did
-from caretrace.operations.access import READ_MANY
-from caretrace.operations.consent import CHECK_READ
+from caretrace.operations.access import DISCLOSE, READ_MANY
+from caretrace.operations.consent import CHECK_READ, CHECKED_MAX
+from caretrace.operations.ledger import SUBMIT
 from caretrace.operations.record import RECORD, OneRecord
-from caretrace.protocol.access import READS_MAX, AccessPermitted, AccessServed, ReceiveReads, RequestReads
+from caretrace.protocol.access import (
+    DISCLOSED_MAX,
+    DISCLOSURES_SINCE,
+    READS_MAX,
+    AccessPermitted,
+    AccessServed,
+    DiscloseRecords,
+    ReceiveReads,
+    RequestReads,
+)
+from caretrace.protocol.codec import Value, encode
 from caretrace.protocol.codes import EMERGENCY_PURPOSE
+from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.ids import IdKind
-from caretrace.protocol.transaction import sign_body, transaction_id
+from caretrace.protocol.transaction import Envelope, sign_body, transaction_id
 
 _READS_AT_ONCE = 6
 """The number of requests to run at once: fewer than a node answers at once for one person."""
@@ -63,9 +88,14 @@ _MANY_READS_SINCE = 2
 # Read these records one by one. Either the custodian lacks the record and another hospital may have a copy, or the
 # patient has too many consents for one decision.
 _BY_ITSELF = {"record.not_held", "record.damaged", "access.too_many"}
+_LATE_S = 3.0
+"""After a broken connection, a disclosure has this long to appear before its records are requested again."""
 
 
+T = TypeVar("T")
 Result = Reading | CareTraceError
+_Jobs = dict[str, Callable[[], Result]]
+"""By record: what is left to do once the ledger has its read."""
 
 
 class RecordToRead(NamedTuple):
@@ -107,6 +137,7 @@ class BatchRecordReader:
         self._place = output_for
         self._purpose = EMERGENCY_PURPOSE if emergency_id else purpose
         self._emergency_id = emergency_id
+        self._registrations = dict[str, Mapping[bytes, bytes]]()
 
     def read(self, wanted: Sequence[RecordToRead]) -> Iterator[tuple[str, Result]]:
         """Read records, and yield the id of each with its reading or its error."""
@@ -114,14 +145,12 @@ class BatchRecordReader:
             threads = ThreadPoolExecutor(_READS_AT_ONCE)
             # Finish the reads that have started, because each permit may be the only one.
             stack.callback(threads.shutdown, cancel_futures=True)
-            for batch in _batches(wanted):
-                came = self._refused(batch)
-                permitted = [each for each in batch if each.record not in came]
-                in_outage = self._emergency_id and is_in_outage(self._session)
-                if permitted and self._session.status.protocol.version >= _MANY_READS_SINCE and not in_outage:
-                    came |= self._read_together(permitted, threads)
+            # A round is checked after the commit of the one before, because a consent may permit only some reads.
+            for one_round in _rounds(wanted):
+                came = self._refused(one_round)
+                came |= self._read_together([each for each in one_round if each.record not in came], threads)
                 yield from came.items()
-                left = [each.record for each in batch if each.record not in came]
+                left = [each.record for each in one_round if each.record not in came]
                 yield from zip(left, threads.map(self._read_one, left), strict=True)
 
     def _refused(self, batch: Sequence[RecordToRead]) -> dict[str, Result]:
@@ -135,73 +164,179 @@ class BatchRecordReader:
             return dict.fromkeys(records, _failed(error))
         return {each.record: CareTraceError(each.code, each.message, hint=each.hint) for each in checked.refused}
 
-    def _read_one(self, record: str) -> Result:
-        purpose = None if self._emergency_id else self._purpose
-        request = ReadRequest(record=record, purpose=purpose, case=self._emergency_id, out=self._place(record))
+    def _read_one(self, record: str, access: str | None = None) -> Result:
+        out = self._place(record)
+        if access:
+            request = ReadRequest(record=record, access=access, out=out)
+        else:
+            purpose = None if self._emergency_id else self._purpose
+            request = ReadRequest(record=record, purpose=purpose, case=self._emergency_id, out=out)
         try:
             return read_record(self._session, self._key, request)
         except CareTraceError as error:
             return _failed(error)
 
-    def _read_together(self, batch: Sequence[RecordToRead], threads: ThreadPoolExecutor) -> dict[str, Result]:
+    def _read_together(self, wanted: Sequence[RecordToRead], threads: ThreadPoolExecutor) -> dict[str, Result]:
         """Read records of one custodian together. Leave out those that must be read one by one."""
         session = self._session
-        secrets = self._session.open(self._key)
+        version = session.status.protocol.version
+        if not wanted or version < _MANY_READS_SINCE or (self._emergency_id and is_in_outage(session)):
+            return {}
+        secrets = session.open(self._key)
         require_own_hospital_node(session, self._key)
+        came = dict[str, Result]()
+        if len(wanted) > READS_MAX and version >= DISCLOSURES_SINCE and self._key.file.kind == "practitioner":
+            # A custodian commits a full page at once. Shorter ones wait for each other.
+            pages = _split(wanted, DISCLOSED_MAX - 1)
+            came = _finish(threads.map(self._disclose, pages, repeat(secrets)), threads)
+        came |= self._read_with_permits([each for each in wanted if each.record not in came], secrets, threads)
+        newest = {each.record: each.newest for each in wanted if each.newest}
+        return {
+            record: replace(each, newest=newest.get(record, record)) if isinstance(each, Reading) else each
+            for record, each in came.items()
+        }
+
+    def _disclose(self, page: Sequence[RecordToRead], secrets: Mapping[str, bytes]) -> _Jobs:
+        """Have the custodian disclose a page. Leave out the records that need a permit."""
+        # Imported late: it loads `cryptography`, which only reading needs.
+        from caretrace.keys.encryption import SealError, open_disclosed_keys
+
+        session = self._session
         started = time.monotonic()
-        newest = {each.record: each.newest for each in batch}
         try:
-            asked, response = self._ask(batch, secrets["signing"])
-            permits = {IdKind.ACCESS.id(event.access): event for event in asked.events_of(AccessPermitted)}
+            holder = fetch_member(session, session.present_name(page[0].custodian))
+            arguments = DiscloseRecords(_ids_of(page), holder.name, self._purpose, self._case())
+            envelope = self._sign(arguments, secrets, from_hex(holder.service_key))
+            transaction = transaction_id(envelope.body)
+            try:
+                response = session.node.post_msgpack(DISCLOSE.path(), envelope, DisclosedReads)
+            except CareTraceError as error:
+                return self._without_response(transaction.hex(), error)
+            if not response.reads:
+                rest = [each for each in page if each.record not in response.withheld]
+                return self._disclose(rest, secrets) if 0 < len(rest) < len(page) else {}
+            receipt = await_commit(session, transaction.hex(), started)
+            sealed = from_hex(response.sealed_keys)
+            try:
+                data_keys = open_disclosed_keys(secrets["sealing"], sealed, transaction, len(response.reads))
+            except SealError as error:
+                raise CareTraceError(error.code, str(error), exit_code=Exit.UNVERIFIED) from None
+        except CareTraceError as error:
+            return {each.record: partial(_failed, error) for each in page}
+        permits = _permits_in(receipt)
+
+        def open_one(read: DisclosedRead, data_key: bytes) -> Result:
+            return self._open(read, _require_permit_of(read, permits), (receipt, receipt), lambda _: data_key, started)
+
+        return {read.record: partial(open_one, read, key) for read, key in zip(response.reads, data_keys, strict=True)}
+
+    def _without_response(self, transaction: str, error: CareTraceError) -> _Jobs:
+        """Use the permits of a disclosure that was committed despite an error: a consent may permit no second read."""
+        if error.exit_code is Exit.UNVERIFIED:
+            raise error
+        session = self._session
+        wait_s = _LATE_S if error.code in (*TRANSIENT_ERRORS, "tx.replayed") else 0.001
+        try:
+            receipt = retry_on_transient_errors(partial(fetch_receipt, session, transaction, wait_s), session.timeout_s)
+        except CareTraceError as missing:
+            if missing.facts.get("pending") or missing.code in TRANSIENT_ERRORS:
+                raise
+            return {}
+        records = {access: IdKind.RECORD.id(permit.record) for access, permit in _permits_in(receipt).items()}
+        return {record: partial(self._read_one, record, access) for access, record in records.items()}
+
+    def _read_with_permits(
+        self, wanted: Sequence[RecordToRead], secrets: Mapping[str, bytes], threads: ThreadPoolExecutor
+    ) -> dict[str, Result]:
+        batches = _split(wanted, READS_MAX)
+        try:
+            requests = [
+                self._sign(RequestReads(_ids_of(each), self._purpose, self._case()), secrets) for each in batches
+            ]
+        except CareTraceError as error:
+            return {each.record: _failed(error) for each in wanted}
+        if len(requests) > 1:
+            # This is only for the shared block. ``_ask`` sends each again, and reports its error.
+            self._submit(requests)
+        came = _finish(threads.map(self._fetch_keys, batches, requests, repeat(secrets)), threads)
+        return came | self._confirmed([each for each in came.values() if isinstance(each, Reading)], secrets)
+
+    def _fetch_keys(self, batch: Sequence[RecordToRead], request: Envelope, secrets: Mapping[str, bytes]) -> _Jobs:
+        session = self._session
+        started = time.monotonic()
+        try:
+            asked, response = self._ask(request)
             answered = time.monotonic()
             served = dict[bytes, Receipt]()
             for transaction in {read.served for read in response.reads}:
                 committed = await_commit(session, transaction, answered)
                 served |= {event.access: committed for event in committed.events_of(AccessServed)}
         except CareTraceError as error:
-            return {} if error.code in _BY_ITSELF else {each.record: _failed(error) for each in batch}
+            return {} if error.code in _BY_ITSELF else {each.record: partial(_failed, error) for each in batch}
+        permits = {access: permit for access, permit in _permits_in(asked).items() if permit.access in served}
 
         def open_one(read: ServedRead) -> Result:
-            permit = permits.get(read.access)
-            if permit is None or permit.access not in served or IdKind.RECORD.id(permit.record) != read.record:
-                raise CareTraceError("node.bad_answer", "the response is for another permit", exit_code=Exit.UNVERIFIED)
-            try:
-                written, data_key = self._open(read, permit, secrets["sealing"])
-            except CareTraceError as error:
-                error.facts |= {"access": read.access}
-                return _failed(error)
-            reading = build_unconfirmed_reading(permit, asked, served[permit.access], written, started)
-            reading = complete_reading(session.feedback, reading, data_key, read.details or None)
-            return replace(reading, newest=newest.get(read.record) or read.record)
+            permit = _require_permit_of(read, permits)
+
+            def unwrap(commitment: bytes) -> bytes:
+                wrapped_key = from_hex(read.sealed_key)
+                return unwrap_record_key(session, secrets["sealing"], wrapped_key, permit, commitment, self._key)
+
+            return self._open(read, permit, (asked, served[permit.access]), unwrap, started)
 
         # Attack: a node lists a record twice, so that its content is written twice.
-        reads = {read.record: read for read in response.reads}
-        came = dict(zip(reads, threads.map(open_one, reads.values()), strict=True))
-        came |= self._confirmed([each for each in came.values() if isinstance(each, Reading)], secrets)
-        refused = [each for each in response.refused if each.code not in _BY_ITSELF]
-        return came | {each.record: CareTraceError(each.code, each.message, hint=each.hint) for each in refused}
+        jobs: _Jobs = {read.record: partial(open_one, read) for read in response.reads}
+        for each in response.refused:
+            if each.code not in _BY_ITSELF:
+                jobs[each.record] = partial(CareTraceError, each.code, each.message, hint=each.hint)
+        return jobs
 
     def _confirmed(self, readings: Sequence[Reading], secrets: Mapping[str, bytes]) -> dict[str, Reading]:
         """Confirm on the ledger that the records were received. The reader has them also if that fails."""
         if not readings:
             return {}
-        call = ReceiveReads(tuple(IdKind.ACCESS.parse(each.access) for each in readings))
+        started = time.monotonic()
+        batches = _split(readings, READS_MAX)
+        calls = [ReceiveReads(tuple(IdKind.ACCESS.parse(each.access) for each in batch)) for batch in batches]
         try:
-            received = commit(self._session, self._key, secrets, "access.received/2", call)
+            envelopes = [self._sign(each, secrets) for each in calls]
         except CareTraceError as error:
             return {each.record: replace(each, not_confirmed=_failed(error).code) for each in readings}
-        return {each.record: replace(each, received=received) for each in readings}
+        confirmed = dict[str, Reading]()
+        for batch, envelope, refusal in zip(batches, envelopes, self._submit(envelopes), strict=True):
+            received = None
+            code = refusal
+            try:
+                if not refusal:
+                    received = await_commit(self._session, transaction_id(envelope.body).hex(), started)
+            except CareTraceError as error:
+                code = _failed(error).code
+            confirmed |= {each.record: replace(each, received=received, not_confirmed=code) for each in batch}
+        return confirmed
 
-    def _ask(self, batch: Sequence[RecordToRead], seed: bytes) -> tuple[Receipt, ServedReads]:
+    def _case(self) -> bytes | None:
+        return IdKind.CASE.parse(self._emergency_id) if self._emergency_id else None
+
+    def _sign(self, arguments: Value, secrets: Mapping[str, bytes], *other_signers: bytes) -> Envelope:
+        """Return a transaction with the reader's signature."""
+        payer = self._session.member_of(encode_did(self._key.did))
+        signers = [self._key.signing_key, *other_signers]
+        body = encode_transaction_body(self._session, payer, signers, DECLARED[type(arguments)].name, arguments)
+        return Envelope(body, (sign_body(body, secrets["signing"]),))
+
+    def _submit(self, envelopes: Sequence[Envelope]) -> list[str | None]:
+        """Send transactions in one request. Return the code of each one's error, or None if the node has taken it."""
+        try:
+            submission = self._session.node.post_msgpack(SUBMIT.path(), list(map(encode, envelopes)), Submission)
+        except CareTraceError as error:
+            return [_failed(error).code] * len(envelopes)
+        codes = {each.index: each.code for each in submission.refused}
+        return [codes.get(index) for index in range(len(envelopes))]
+
+    def _ask(self, envelope: Envelope) -> tuple[Receipt, ServedReads]:
         """Request one permit, and have the custodian release the keys of the records that it covers."""
         session = self._session
-        records = tuple(IdKind.RECORD.parse(each.record) for each in batch)
-        emergency_id = IdKind.CASE.parse(self._emergency_id) if self._emergency_id else None
-        payer = session.member_of(encode_did(self._key.did))
-        arguments = RequestReads(records, self._purpose, emergency_id)
-        body = encode_transaction_body(session, payer, [self._key.signing_key], "access.request/2", arguments)
-        envelope = [body, [sign_body(body, seed)]]
-        transaction = transaction_id(body).hex()
+        transaction = transaction_id(envelope.body).hex()
         started = time.monotonic()
         try:
             # Sending the same envelope again returns the same permit.
@@ -219,22 +354,32 @@ class BatchRecordReader:
             raise
         return await_commit(session, transaction, started), response
 
-    def _open(self, read: ServedRead, permit: AccessPermitted, sealing_secret: bytes) -> tuple[ContentDigest, bytes]:
-        """Check and write a record. Return what was written, and its data key."""
+    def _open(
+        self,
+        read: ServedRead | DisclosedRead,
+        permit: AccessPermitted,
+        receipts: tuple[Receipt, Receipt],
+        data_key_for: Callable[[bytes], bytes],
+        started: float,
+    ) -> Result:
+        """Check and write a record. ``receipts`` prove permit and serving. ``data_key_for`` takes the commitment."""
         session = self._session
         out = self._place(read.record)
-        commitment = fetch_record_commitment(
-            session, require_creating_transaction_id(read.registered, read.record), read.record
-        )
-        wrapped_key = from_hex(read.sealed_key)
-        data_key = unwrap_record_key(session, sealing_secret, wrapped_key, permit, commitment, self._key)
-        if read.content is not None:
-            done = decrypt_and_verify_record(session.feedback, BytesIO(read.content), data_key, commitment, out)
-        else:
-            with open_resumable_download(read.record, out if isinstance(out, Path) else None) as ciphertext:
-                fetch_ciphertext(session.node, read.access, ciphertext, session.timeout_s)
-                done = decrypt_and_verify_record(session.feedback, ciphertext, data_key, commitment, out)
-        return done, data_key
+        try:
+            registration = require_creating_transaction_id(read.registered, read.record)
+            commitment = fetch_record_commitment(session, registration, read.record, self._registrations)
+            data_key = data_key_for(commitment)
+            if read.content is not None:
+                written = decrypt_and_verify_record(session.feedback, BytesIO(read.content), data_key, commitment, out)
+            else:
+                with open_resumable_download(read.record, out if isinstance(out, Path) else None) as ciphertext:
+                    fetch_ciphertext(session.node, read.access, ciphertext, session.timeout_s)
+                    written = decrypt_and_verify_record(session.feedback, ciphertext, data_key, commitment, out)
+        except CareTraceError as error:
+            error.facts |= {"access": read.access}
+            return _failed(error)
+        reading = build_unconfirmed_reading(permit, *receipts, written, started)
+        return complete_reading(session.feedback, reading, data_key, read.details or None)
 
 
 def read_into_memory(
@@ -286,13 +431,36 @@ def read_into_memory(
     )
 
 
-def _batches(wanted: Sequence[RecordToRead]) -> Iterator[Sequence[RecordToRead]]:
-    """Yield the records that one transaction can request: they have the same custodian."""
+def _rounds(wanted: Sequence[RecordToRead]) -> Iterator[Sequence[RecordToRead]]:
     by_custodian = attrgetter("custodian")
     for _, group in groupby(sorted(wanted, key=by_custodian), by_custodian):
-        records = list(group)
-        for start in range(0, len(records), READS_MAX):
-            yield records[start : start + READS_MAX]
+        yield from _split(list(group), CHECKED_MAX)
+
+
+def _split(items: Sequence[T], length: int) -> list[Sequence[T]]:
+    return [items[start : start + length] for start in range(0, len(items), length)]
+
+
+def _ids_of(wanted: Sequence[RecordToRead]) -> tuple[bytes, ...]:
+    return tuple(IdKind.RECORD.parse(each.record) for each in wanted)
+
+
+def _finish(parts: Iterable[_Jobs], threads: ThreadPoolExecutor) -> dict[str, Result]:
+    """Return the results of jobs. Leave out records whose permit has ended while other large ones were fetched."""
+    jobs = {record: job for part in parts for record, job in part.items()}
+    results = zip(jobs, threads.map(call, jobs.values()), strict=True)
+    return {record: each for record, each in results if isinstance(each, Reading) or each.code != "access.permit_ended"}
+
+
+def _permits_in(receipt: Receipt) -> dict[str, AccessPermitted]:
+    return {IdKind.ACCESS.id(event.access): event for event in receipt.events_of(AccessPermitted)}
+
+
+def _require_permit_of(read: ServedRead | DisclosedRead, permits: Mapping[str, AccessPermitted]) -> AccessPermitted:
+    permit = permits.get(read.access)
+    if permit is None or IdKind.RECORD.id(permit.record) != read.record:
+        raise CareTraceError("node.bad_answer", "the response is for another permit", exit_code=Exit.UNVERIFIED)
+    return permit
 
 
 def _failed(error: CareTraceError) -> CareTraceError:

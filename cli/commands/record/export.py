@@ -55,7 +55,7 @@ def export_records(
 ) -> CommandResult:
     """Read all records of a patient that you may read, and write each to a file.
 
-    Of a corrected record, you get the newest version. Up to 64 records of a hospital share one permit. The patient's
+    Of a corrected record, you get the newest version. Many records of a hospital share one transaction. The patient's
     trail shows each record. Clinicians also get the matched charts, each under its own permission.
 
     Each file has its record's id. The file names.txt lists what senders have called the documents.
