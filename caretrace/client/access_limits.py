@@ -11,6 +11,8 @@ from caretrace.protocol.codes import CATEGORIES
 GENETICS_CLOSED = (
     "Genetic records stay closed in this emergency, also letters and diagnoses that name a genetic finding."
 )
+PROTECTED_ELSEWHERE = "If another hospital protects this patient, or they opted out there, its chart may not be shown."
+"""Every emergency says this. Saying it only of such patients would reveal that the hospital knows them."""
 
 
 def describe_limits(charts: Iterable[LimitedChart], searched: set[str], *, has_matches: bool) -> str:

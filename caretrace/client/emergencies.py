@@ -12,7 +12,7 @@ from datetime import datetime
 
 from caretrace.answers.emergency import Emergency, EmergencyPage, LinkedFiles
 from caretrace.client import outage
-from caretrace.client.access_limits import GENETICS_CLOSED
+from caretrace.client.access_limits import GENETICS_CLOSED, PROTECTED_ELSEWHERE
 from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.http import from_hex
 from caretrace.client.lookup import current_members, fetch_person
@@ -208,7 +208,7 @@ def prepare_emergency(
     encrypted = _encrypt_justification(session, key.did, patient, justification) if justification else ()
     notes = (GENETICS_CLOSED,) if session.status.protocol.version < GENETICS_IN_EMERGENCIES_SINCE else ()
     call = OpenEmergency(patient, reason, categories, encrypted)
-    return PreparedTransaction(key, call, emergency_from_receipt, notes=notes)
+    return PreparedTransaction(key, call, emergency_from_receipt, notes=(*notes, PROTECTED_ELSEWHERE))
 
 
 @contextmanager

@@ -36,6 +36,7 @@ import trio
 from starlette.responses import Response
 
 from caretrace.answers.status import OUTAGE_WARNING
+from caretrace.client.access_limits import PROTECTED_ELSEWHERE
 from caretrace.keys.encryption import BlobError, decrypt_stream
 from node.formats.analysis.identity_keys import RECORD_URN
 from node.formats.analysis.unsearchable import ALL_KINDS, possible_embedded_types
@@ -677,7 +678,7 @@ async def break_the_glass(fhir_request: FhirRequest) -> Response:
         for each in (await find_matched_charts(fhir_request, patient)).linked:
             await fhir_request.post(EMERGENCIES, Emergency, msgspec.structs.replace(request, patient=each.patient))
     warning = {"warning": OUTAGE_WARNING} if opened.in_outage else {}
-    return fhir_response(_parameters({"case": opened.case} | warning), 201)
+    return fhir_response(_parameters({"case": opened.case, "note": PROTECTED_ELSEWHERE} | warning), 201)
 
 
 async def declare_treatment(request: FhirRequest) -> Response:

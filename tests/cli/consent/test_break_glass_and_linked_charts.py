@@ -37,6 +37,10 @@ def test_an_emergency_tells_of_the_file_that_the_patients_hospital_knows(network
     assert network.ask(*OPENING, *WORDS)["case"] != opened["case"]
 
 
+def test_every_emergency_says_that_a_protected_chart_elsewhere_may_be_missing(network: Operated) -> None:
+    assert "another hospital protects this patient" in network.run(*OPENING, *WORDS).stderr
+
+
 def test_an_emergency_opens_although_the_patients_hospital_does_not_say_whether_there_are_other_files(
     network: Operated, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -218,6 +218,7 @@ async def test_an_emergency_opens_records_after_reason_and_words(
 
     assert code_of(silent) == "request.invalid"
     assert opened["parameter"][0]["valueString"].startswith("b-")
+    assert "another hospital protects this patient" in opened["parameter"][1]["valueString"]
     assert read["meta"]["security"][-1]["code"] == "ETREAT"
 
 
