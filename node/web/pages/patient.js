@@ -144,6 +144,7 @@ async function recordsOf(here, patient, isFromEhr) {
     emergency && file.overview.scope?.includes('genetics') === false && h('p', { id: 'no-genetics' }, words('patient.noGenetics')),
     !emergency && file.overview.scope && await scopeLine(here, patient, file.overview.scope),
     ...records,
+    emergency && h('p', { id: 'protected-elsewhere' }, words('patient.protectedElsewhere')),
   ];
 }
 

@@ -33,6 +33,7 @@ def test_the_physician_is_told_whom_to_call_and_the_patient_who_agreed(tmp_path:
         network.settle()
         browser.press("#glass button")
         browser.see("#said", "Emergency access has begun")
+        browser.see("#protected-elsewhere", "another hospital protects this patient")
         read(browser, "laboratory", "Glucose")
 
         sign_in(browser, pages["north"], "patient")
