@@ -129,7 +129,7 @@ class Mempool:
         return self._by_leaf.get(leaf)
 
     def remove(self, ids: Iterable[bytes]) -> None:
-        """Remove committed transactions."""
+        """Remove transactions, such as committed ones, and tell nobody."""
         for tx_id in ids:
             transaction = self._by_id.pop(tx_id, None)
             if transaction is None:
@@ -155,9 +155,13 @@ class Mempool:
     def drop(self, dropped: Iterable[tuple[Transaction, str]]) -> None:
         """Drop transactions that no block can include, each with the reason as a code, and tell the listeners."""
         codes = {transaction.id: code for transaction, code in dropped if transaction.id in self._by_id}
+        self.remove(codes)
+        self.report_dropped(codes)
+
+    def report_dropped(self, codes: dict[bytes, str]) -> None:
+        """Remember why no block can include some transactions that are not pending, and tell the listeners."""
         if not codes:
             return
-        self.remove(codes)
         self._dropped |= codes
         while len(self._dropped) > DROPPED_REMEMBERED_MAX:
             del self._dropped[next(iter(self._dropped))]

@@ -114,6 +114,8 @@ class TransactionRelay:
         # The leaves of the newest committed transactions, so that late copies are skipped without a check.
         self._recent = self._less_recent = set[bytes]()
         self._oldest_at_last_sweep: bytes | None = None
+        # Accepted transactions that wait outside the mempool, each with the time since when.
+        self._set_aside: dict[bytes, int] = {}
         self._arriving_count = 0
         # The time of recent commits, and how many of this node's transactions each had.
         self._commits: deque[tuple[int, int]] = deque(maxlen=256)
@@ -449,6 +451,8 @@ class TransactionRelay:
         """Drop the oldest transactions if no block can include them, and sync the remaining accepted ones."""
         while True:
             await trio.sleep(SWEEP_EVERY_S)
+            if self._set_aside:
+                self._retry_set_aside()
             # While blocks take the oldest transactions, none of them is stuck.
             is_moving = self._oldest_at_last_sweep is not None and self._oldest_at_last_sweep not in self._mempool
             while not is_moving and self._drop_oldest():
@@ -462,14 +466,24 @@ class TransactionRelay:
         oldest = self._mempool.oldest(SWEEP_TRANSACTIONS)
         now_ms = self._now_ms()
         selection = select_transactions(oldest, self._chain.ledger, self._chain.genesis, now_ms)
-        dropped = list(selection.dropped)
         # A transaction that was taken while the clock was far ahead would wait for days, and make this node leave every
-        # view.
+        # view. But it is valid if the others have a block of that time, which this node may lack.
         latest_s = now_ms // 1000 + LIFETIME_S_MAX + SET_BACK_S_MAX
-        if now_ms > self._chain.head.header.time_ms:
-            dropped += [(each, "tx.too_far_future") for each in selection.left if each.body.not_after_s > latest_s]
-        self._mempool.drop(dropped)
-        return bool(dropped)
+        early = [each.id for each in selection.left if each.body.not_after_s > latest_s]
+        self._set_aside |= {tx_id: now_ms for tx_id in early if tx_id in self._accepted.envelopes}
+        self._mempool.remove(early)
+        self._mempool.drop(selection.dropped)
+        return bool(early or selection.dropped)
+
+    def _retry_set_aside(self) -> None:
+        """Admit what was too far in the future. Drop it only if a newer block shows that the ledger is not ahead."""
+        head_ms = self._chain.head.header.time_ms
+        now_ms = self._now_ms()
+        self._set_aside = {tx_id: self._set_aside[tx_id] for tx_id in self._resume_some(list(self._set_aside))}
+        judged = (tx_id for tx_id, since_ms in self._set_aside.items() if since_ms < head_ms < now_ms)
+        ends_s = {tx_id: decode_transaction(self._accepted.envelopes[tx_id]).body.not_after_s for tx_id in judged}
+        latest_s = now_ms // 1000 + LIFETIME_S_MAX
+        self._mempool.report_dropped({tx_id: "tx.too_far_future" for tx_id in ends_s if ends_s[tx_id] > latest_s})
 
     def _on_commit(self, committed: NewlyCommittedBlock) -> None:
         pending = len(self._accepted.envelopes)

@@ -256,6 +256,29 @@ async def test_a_call_that_was_taken_while_the_clock_was_days_ahead_is_swept_out
     assert usual.id in east.mempool
 
 
+@pytest.mark.parametrize("is_ledger_ahead", [True, False])
+async def test_only_a_new_block_decides_about_a_call_that_was_taken_while_the_clock_was_days_ahead(
+    genesis: Genesis, make: Make, is_ledger_ahead: bool
+) -> None:
+    two_days_s = 48 * 3600
+    ahead_s = two_days_s if is_ledger_ahead else 0
+    *others, west = [make(name, clock_ms=ahead_s * 1000) for name in NAMES]
+    early = registration(genesis, 1, lifetime_s=two_days_s + 600)
+    async with west.run():
+        west.clock_ms = two_days_s * 1000
+        assert await west.submit(early) == [""]
+        west.clock_ms = 0
+        await until(lambda: not west.mempool)
+        assert not west.mempool.why_dropped(early.id)
+
+        async with running(*others):
+            await others[0].submit(registration(genesis, 2, lifetime_s=ahead_s + 600))
+            await until(lambda: not west.accepted.envelopes)
+
+    assert is_registered(west, 1) == is_ledger_ahead
+    assert west.mempool.why_dropped(early.id) == ("" if is_ledger_ahead else "tx.too_far_future")
+
+
 async def test_what_can_no_longer_be_included_is_swept_out(genesis: Genesis, make: Make) -> None:
     east = make("east")
     lasting = registration(genesis, 2, lifetime_s=20 * 3600)
