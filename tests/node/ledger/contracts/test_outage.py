@@ -15,9 +15,12 @@ from caretrace.protocol.trail import TRAIL_HEADS
 from caretrace.protocol.transaction import Transaction, decode_transaction, derived_id, encode_envelope, sign_body
 from node.ledger.contracts.emergency import CASES, OPEN_CASE_COUNTS, OPEN_CASES, emergency_permits_reads
 from node.ledger.contracts.entries import ACCESSES
+from node.ledger.contracts.outage import OUTAGES, OutageEntry, require_cited_emergency
+from node.ledger.contracts.rule import ContractError
 from node.ledger.execution.includable import InclusionChecker
 from node.ledger.views.emergency import show_emergency
 from tests.support.break_glass_ledger import Glass
+from tests.support.governance_ledger import organisation
 from tests.support.small_ledger import Actor, service
 
 DORA = Actor("dora")
@@ -157,6 +160,43 @@ def test_a_read_may_cite_an_emergency_from_before_the_outage_while_that_lasts(wo
     assert notes == [None, "case.over"]
 
 
+def test_a_read_may_be_claimed_for_the_last_second_of_its_emergency(world: Outage) -> None:
+    world.time_ms = (world.time_s + 1) * 1000
+    case = world.open_case()
+    opened_ms = CASES.get(world.ledger.state, case).time_ms
+    world.time_ms = opened_ms + world.genesis.parameters.case_s * 1000
+    reading = world.reading(case)
+    world.wait(60)
+
+    assert opened_ms % 1000 == 0
+    assert world.report(reading).events[-1].would_refuse is None
+
+
+def test_a_past_emergency_has_the_categories_that_were_asked_for(world: Outage) -> None:
+    request = world.signed(OpenEmergencyByLogin(world.pia.key, "OVRER", ("allergy",), WORDS, None), world.ben)
+
+    assert world.report(request).events[0].categories == ("allergy",)
+
+
+def test_the_review_keeps_the_first_claimed_time_and_the_first_refusal(world: Outage) -> None:
+    claimed_ms = world.time_s * 1000
+    case = world.past_case()
+    world.wait(60)
+    exclude_ben(world)
+    world.report(world.reading(case))
+    revoke_ben(world)
+
+    assert world.report(world.reading(case)).events[-1].would_refuse == "identity.revoked"
+    assert OUTAGES.get(world.ledger.state, case) == OutageEntry(claimed_ms, "consent.denied")
+
+
+def test_a_holder_finds_no_emergency_for_an_unknown_signer(world: Outage) -> None:
+    request = world.reading(world.past_case(), Actor("nobody"))
+
+    with pytest.raises(ContractError, match=r"case\.not_found"):
+        require_cited_emergency(world.ledger.state, request, world.ledger.head.height + 1)
+
+
 def test_past_emergencies_count_towards_no_limit_of_reviews() -> None:
     world = Outage(Parameters(open_cases_per_member_max=1))
     past = world.past_case()
@@ -209,6 +249,11 @@ MALFORMED = {
     "no patient": (lambda w: w.opening(patient=KIM.key), "identity.not_patient"),
     "another holder signs": (lambda w: w.reading(w.past_case(), holder=service("east")), "access.not_custodian"),
     "a person signs as the holder": (lambda w: w.reading(w.past_case(), holder=KIM), "access.not_custodian"),
+    "the organisation signs as the holder": (
+        lambda w: w.reading(w.past_case(), holder=organisation("north")),
+        "access.not_custodian",
+    ),
+    "an unknown key signs": (lambda w: w.opening(Actor("nobody")), "identity.not_practitioner"),
     "no emergency": (lambda w: w.reading(None), "case.not_found"),
     "a colleague's emergency": (lambda w: w.reading(w.past_case(KIM)), "case.not_found"),
 }
