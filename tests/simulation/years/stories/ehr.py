@@ -14,6 +14,7 @@ NATIONAL_SYSTEM = "urn:oid:2.999.9"
 TERMS = "http://terminology.hl7.org/CodeSystem"
 LABORATORY = [{"coding": [{"system": f"{TERMS}/observation-category", "code": "laboratory"}]}]
 HBA1C = {"coding": [{"system": "http://loinc.org", "code": "4548-4"}]}
+GENE_STUDIED = {"coding": [{"system": "http://loinc.org", "code": "48018-6"}]}
 CCDA = """<ClinicalDocument xmlns="urn:hl7-org:v3" xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance">
 <id root="2.999.7" extension="d{serial}"/><code code="34133-9" codeSystem="2.16.840.1.113883.6.1"/>
 <title>Summary of care {serial}</title><effectiveTime value="{day}"/>
@@ -56,7 +57,8 @@ def resource_of(fact: Fact, patient_id: str) -> Json:
     more: Json = {}
     if fact.kind == "Observation":
         value = {"value": float(marker), "unit": "%"}
-        more = {"category": LABORATORY, "code": HBA1C, "valueQuantity": value, "effectiveDateTime": day}
+        code = GENE_STUDIED if fact.is_genetic else HBA1C
+        more = {"category": LABORATORY, "code": code, "valueQuantity": value, "effectiveDateTime": day}
     if fact.comment:
         more["note"] = [{"text": f"Began with HIV therapy {fact.comment.now.marker}"}]
     if fact.now.labels:

@@ -1,10 +1,11 @@
 """What a hospital's staff do."""
 
 import json
+from dataclasses import replace
 
 from tests.simulation.years.stories.ehr import NUMBER_SYSTEMS, resource_of
 from tests.simulation.years.stories.laws import Answer
-from tests.simulation.years.stories.model import Asker, Key
+from tests.simulation.years.stories.model import GRACE_DAYS, NEW_RULES_SINCE, Asker, Fact, Key
 from tests.simulation.years.stories.patient_events import CHECKED, name_options, relative_named
 from tests.simulation.years.stories.scene import RARE_MOMENT, Scene, event
 from tests.simulation.years.stories.ways_out import export_claimed_file, file_at, find_everywhere
@@ -77,12 +78,27 @@ async def import_record(s: Scene) -> None:
     """The desk of {s.at} imports one {s.kind} of {s.person} that the EHR does not have"""
     did = await _file(s)
     with s.importing(s.kind) as fact:
-        patient = s.ehr.patient_of(s.person, "p")
-        # The model has the EHR's deaths, whose correction would not end that of a file.
-        patient.pop("deceasedBoolean", None)
-        resources = [patient, resource_of(fact, "p")]
-        bundle = {"resourceType": "Bundle", "type": "collection", "entry": [{"resource": each} for each in resources]}
-        await s.desk(f"record import {s.town.file_with(json.dumps(bundle))} --patient {did}")
+        await _import(s, fact, did)
+
+
+@event(when=lambda s: not any(each.is_genetic for each in s.world.facts), weight=6, alive=True)
+async def import_genetic_result(s: Scene) -> None:
+    """The desk of {s.at} imports a genetic result of {s.person}, who then collapses"""
+    did = await _file(s)
+    with s.importing("Observation") as fact:
+        fact.is_genetic = True
+        fact.versions = [replace(fact.now, labels=("HIV",) * s.maybe("labelled HIV"))]
+        await _import(s, fact, did)
+    await bring_to_emergency_ward(s)
+
+
+async def _import(s: Scene, fact: Fact, did: str) -> None:
+    patient = s.ehr.patient_of(s.person, "p")
+    # The model has the EHR's deaths, whose correction would not end that of a file.
+    patient.pop("deceasedBoolean", None)
+    resources = [patient, resource_of(fact, "p")]
+    bundle = {"resourceType": "Bundle", "type": "collection", "entry": [{"resource": each} for each in resources]}
+    await s.desk(f"record import {s.town.file_with(json.dumps(bundle))} --patient {did}")
 
 
 @event(
@@ -110,8 +126,10 @@ async def appoint_guardian(s: Scene) -> None:
 async def appoint_second_guardian(s: Scene) -> None:
     """The desk of {s.at} appoints {s.person}'s father as guardian too"""
     father = await relative_named(s, "paul")
-    await s.desk(f"patient appoint-guardian {s.key.did} --guardian {father} --scope read --until 300d {CHECKED}")
+    scopes = "--scope read --scope consent"
+    await s.desk(f"patient appoint-guardian {s.key.did} --guardian {father} {scopes} --until 300d {CHECKED}")
     s.person.has_relative = True
+    s.person.grace_until_s = 0
     s.person.asked_by.add(Asker.RELATIVE)
 
 
@@ -120,6 +138,24 @@ async def end_guardianship(s: Scene) -> None:
     """The desk of {s.at} ends the guardianship of {s.person}'s father"""
     await s.desk(f"patient end-guardianship --patient {s.key.did} --guardian paul")
     s.person.has_relative = False
+    if s.person.consent and s.person.is_consent_by_relative and s.person.consent_version >= NEW_RULES_SINCE:
+        s.person.grace_until_s = s.now_s + GRACE_DAYS * 86_400
+
+
+def _may_pass_months(s: Scene) -> bool:
+    """Meanwhile each treatment would end, and the review of each emergency would become overdue."""
+    is_busy = any(each.in_care_at or each.stays or Asker.RESCUER in each.asked_by for each in s.world.people)
+    return bool(s.person.grace_until_s) and not (is_busy or s.world.have_weeks_passed)
+
+
+@event(when=_may_pass_months, weight=100)
+async def outlast_guardianship(s: Scene) -> None:
+    """Everybody asks a day before the consent of {s.person}'s former guardian ends, and a day after"""
+    s.concerned = s.world.people
+    await s.let_hours_pass(int(s.person.grace_until_s - s.now_s) // 3600 - 24)
+    s.world.have_weeks_passed = True
+    await s.everybody_asks(RARE_MOMENT)
+    await s.let_hours_pass(48)
 
 
 @event()

@@ -105,6 +105,7 @@ async def upgrade(s: Scene) -> None:
     await network.decide(Upgrade(NEWEST, (network.now_s // 60 + 60) * 60_000).proposed_by(west.name), west)
     await s.let_hours_pass(5)
     assert version_in_force(network.state) == NEWEST
+    s.world.begin_version(NEWEST)
     s.concerned = s.world.people
 
 

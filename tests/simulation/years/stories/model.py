@@ -11,6 +11,9 @@ from tests.simulation.years.stories.regions import TWO_HOSPITALS, Region
 
 KINDS = ("AllergyIntolerance", "Condition", "Observation")
 DOUBTFUL_CODES = frozenset({"V", "SENS"})
+NEW_RULES_SINCE = 9
+"""From this protocol version on, emergencies cover genetics, and a guardian's grants end ``GRACE_DAYS`` after him."""
+GRACE_DAYS = 90
 MARKER = r"\b[7-9][0-9]{2}\.5\b"
 """Each fact has a number of this form. As a laboratory value, its four digits survive de-identification."""
 
@@ -54,6 +57,7 @@ class Fact:
     is_imported: bool = False
     is_converted: bool = False
     """It came in an HL7 v2 message or a C-CDA document, which is a record too."""
+    is_genetic: bool = False
     is_from_feed: bool = False
     """It came by MLLP, so the integration engine can send it again."""
     is_in_duplicate: bool = False
@@ -112,6 +116,13 @@ class Exclusion:
     """She has signed it herself against everybody, in the chart that the relative reads."""
     linked: tuple[tuple[str, str], ...] = ()
     """The DID and the exclusion of each linked chart that was closed with this one."""
+    version: int = NEW_RULES_SINCE
+    """The protocol version under which it was made."""
+
+    def binds_emergency(self, fact: Fact) -> bool:
+        """Whoever hid a label or a record under an older version could rely on genetic results staying closed."""
+        is_older_topic = self.version < NEW_RULES_SINCE and bool(self.label or self.record)
+        return self.in_emergencies or (fact.is_genetic and is_older_topic)
 
     @property
     def closes_chart(self) -> bool:
@@ -145,12 +156,17 @@ class Person:
     nickname: str
     is_child: bool = False
     region: Region = field(init=False)
+    version: int = NEW_RULES_SINCE
+    """The protocol version in force."""
 
     keys: dict[str, Key] = field(default_factory=dict)
     activated: dict[str, str] = field(default_factory=dict)
     """The charts that the person has added to the account by letter."""
     consent: str = ""
     is_consent_by_relative: bool = False
+    consent_version: int = 0
+    grace_until_s: float = 0
+    """When the consent ends, if a former guardian has given it."""
     exclusions: list[Exclusion] = field(default_factory=list)
     objections: set[str] = field(default_factory=set)
     withheld_at: set[str] = field(default_factory=set)
@@ -263,6 +279,8 @@ class Person:
             return ""
         if not self.has_ground(asker) and asker not in self.undecided:
             return "nothing permits that"
+        if fact.is_genetic and (asker is Asker.STUDY or (asker is Asker.RESCUER and self.version < NEW_RULES_SINCE)):
+            return "it is genetic"
         if asker in ADMITTING and WARDS.get(self.protected_at) is asker:
             return f"{self.protected_at} protects {self}"
         if fact.hospital in self.objections:
@@ -274,7 +292,7 @@ class Person:
             return next((f"{self} has excluded {each}" for each in binding if each.covers(asker, fact, version)), "")
         if not self.exclusions_reach(fact.hospital):
             return ""
-        binding = (each for each in self.exclusions if each.in_emergencies or asker is not Asker.RESCUER)
+        binding = (each for each in self.exclusions if each.binds_emergency(fact) or asker is not Asker.RESCUER)
         return next((f"{self} has excluded {each}" for each in binding if each.covers(asker, fact, version)), "")
 
     def is_in_doubt(self, asker: Asker, fact: Fact, version: Version) -> bool:
@@ -354,6 +372,10 @@ class World:
         self.ehr_faults: set[tuple[str, str]] = set()
         """The hospital and the kind for which an EHR does not answer properly."""
         self._numbers = count(1)
+
+    def begin_version(self, version: int) -> None:
+        for person in self.people:
+            person.version = version
 
     def kinds_in_ehr(self, hospital: str) -> list[str]:
         if hospital in self.region.without_fhir:

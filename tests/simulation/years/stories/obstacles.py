@@ -87,7 +87,7 @@ def _doubts_about_exclusions(world: World, fact: Fact, asker: Asker) -> Iterator
     person = fact.now.owner
     if world.broken_nodes & {*person.numbers} and (fact.now.labels or person.exclusions):
         yield "a node that may know of the person's exclusions is down or damaged"
-    if fact.now.labels and _has_unreadable_topic(person, fact.hospital, asker) and not _is_topic_told(world, fact):
+    if fact.now.labels and _has_unreadable_topic(person, fact, asker) and not _is_topic_told(world, fact):
         yield UNREADABLE_TOPIC
     if asker is not Asker.PATIENT and any(each.record and each.record.was_restored for each in person.exclusions):
         yield "an excluded record was lost, and this may be its new copy"
@@ -100,12 +100,12 @@ def _is_topic_told(world: World, fact: Fact) -> bool:
     return fact.hospital in person.activated and fact.now.labels == ("PSY",) and is_undisturbed
 
 
-def _has_unreadable_topic(person: Person, hospital: str, asker: Asker) -> bool:
-    if hospital == person.home or not person.exclusions_reach(hospital):
+def _has_unreadable_topic(person: Person, fact: Fact, asker: Asker) -> bool:
+    if fact.hospital == person.home or not person.exclusions_reach(fact.hospital):
         return False
     topics = [each for each in person.exclusions if each.label]
     if asker is Asker.RESCUER:
-        return any(each.in_emergencies for each in topics)
+        return any(each.binds_emergency(fact) for each in topics)
     return bool(topics) and asker not in (Asker.PATIENT, Asker.RELATIVE)
 
 

@@ -115,15 +115,26 @@ async def recover_at_desk(s: Scene) -> None:
 @event(when=lambda s: s.key and not s.person.consent, weight=5)
 async def grant(s: Scene) -> None:
     """{s.person} lets east's physicians read"""
-    command = f"consent grant --patient {s.key.did} --to east/physician --purpose TREAT"
     # A relative's consent covers neither an activated chart nor what is hidden from him.
     may_delegate = s.person.has_relative and not (s.person.is_child or s.person.activated or s.person.exclusions)
-    s.person.is_consent_by_relative = bool(may_delegate) and len(s.person.keys) == 1 and s.maybe("through the relative")
-    if s.person.is_consent_by_relative:
+    await _grant(s, by_relative=bool(may_delegate) and len(s.person.keys) == 1 and s.maybe("through the relative"))
+
+
+@event(when=lambda s: s.person.is_child and s.person.has_relative and not s.person.consent, weight=40)
+async def grant_by_guardian(s: Scene) -> None:
+    """{s.person}'s father lets east's physicians read"""
+    await _grant(s, by_relative=True)
+
+
+async def _grant(s: Scene, *, by_relative: bool) -> None:
+    command = f"consent grant --patient {s.key.did} --to east/physician --purpose TREAT"
+    if by_relative:
         made = await s.town.do(f"{command} --as paul", "west", "paul")
     else:
         made = await s.choose(command)
     s.person.consent = made["consent"]
+    s.person.is_consent_by_relative = by_relative
+    s.person.consent_version = s.person.version
     s.person.files_at_east.add(s.key.did)
     s.person.asked_by.add(Asker.PHYSICIAN)
     _open_again(s, s.person.keys)
@@ -135,13 +146,15 @@ async def revoke(s: Scene) -> None:
     is_stop = not s.world.broken_nodes and s.maybe("by stopping east")
     await s.choose(f"consent revoke {f'--patient {s.key.did} --to east' if is_stop else s.person.consent}")
     s.person.consent = ""
+    s.person.grace_until_s = 0
 
 
 async def exclude(s: Scene, options: str, **scope: object) -> None:
     always = s.maybe("also in emergencies")
     made = await s.choose(f"consent exclude --patient {s.key.did} {options} {'--emergency' * always}")
     binds_relative = "askers" not in scope and not s.person.is_child and len(s.person.keys) == 1
-    s.person.exclusions.append(Exclusion(made["exclusion"], always, binds_relative=binds_relative, **scope))
+    exclusion = Exclusion(made["exclusion"], always, binds_relative=binds_relative, version=s.person.version, **scope)
+    s.person.exclusions.append(exclusion)
 
 
 @event(when=lambda s: s.key, weight=3)

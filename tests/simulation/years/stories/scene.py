@@ -124,6 +124,9 @@ class Scene:
         await self.town.network.skip(hours / 24)
         for person in self.world.people:
             person.is_in_emergency = False
+            if 0 < person.grace_until_s < self.now_s:
+                person.consent = ""
+                person.grace_until_s = 0
         if hours >= 7 * 24:
             await self._follow_long_stays()
 
@@ -189,6 +192,8 @@ class Scene:
         concerned = [each for each in self.world.people if self.at in each.reviews]
         for task in listed.get("tasks", ()):
             if task["kind"] == "silent_stay" and self.world.have_weeks_passed:
+                continue
+            if task["kind"] == "guardian_consents" and any(each.grace_until_s for each in self.world.people):
                 continue
             if task["kind"] == "died_elsewhere" and any(
                 each.died_at not in ("", self.at) for each in self.world.people

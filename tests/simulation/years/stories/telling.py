@@ -112,6 +112,7 @@ def live(
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(calendar.run)
                 version = NEWEST - (seed % UPGRADING_EVERY == 0)
+                story.world.begin_version(version)
                 town = Town(folder, calendar, turns, nursery, stack, version, story.world)
                 await story.tell(town, story.drawn(town, length, without) if steps is None else iter(steps))
                 nursery.cancel_scope.cancel()
