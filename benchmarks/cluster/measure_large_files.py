@@ -9,7 +9,7 @@ import time
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from statistics import median
+from statistics import median, quantiles
 from tempfile import TemporaryDirectory
 
 from benchmarks.cluster.measure_large_records import MIB, peak_mib
@@ -48,13 +48,30 @@ def message() -> bytes:
     return (head + repeated(lambda n: f"OBX|{n}|NM|8867-4^Heart rate^LN||{60 + n % 40}|/min|||||F\r", 14)).encode()
 
 
+def document() -> bytes:
+    """A C-CDA with a long table of measurements, and one entry."""
+    rows = repeated(lambda n: f"<tr><td>Heart rate at rest, reading {n}</td><td>{60 + n % 40} per minute</td></tr>", 14)
+    entry = """<entry><observation classCode="OBS" moodCode="EVN"><id root="2.999.8" extension="1"/>
+    <code code="8867-4" codeSystem="2.16.840.1.113883.6.1" displayName="Heart rate"/><statusCode code="completed"/>
+    <effectiveTime value="20260105"/><value xsi:type="PQ" value="60" unit="/min"/></observation></entry>"""
+    return f"""<ClinicalDocument xmlns="urn:hl7-org:v3" xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance">
+    <id root="2.999.7" extension="1"/><code code="34133-9" codeSystem="2.16.840.1.113883.6.1"/>
+    <title>Summary of care</title><effectiveTime value="20260105"/><component><structuredBody><component><section>
+    <code code="8716-3" codeSystem="2.16.840.1.113883.6.1"/><title>Vital signs</title>
+    <text><table><tbody>{rows}</tbody></table></text>{entry}
+    </section></component></structuredBody></component></ClinicalDocument>""".encode()
+
+
+FILES = {"table.csv": table, "table.zip": table, "bundle.json": bundle, "message.hl7": message, "letter.xml": document}
+
+
 def write(folder: Path, name: str) -> Path:
     path = folder / name
     if name == "table.zip":
         with zipfile.ZipFile(path, "w", zipfile.ZIP_DEFLATED) as archive:
             archive.writestr("table.csv", table())
     else:
-        path.write_bytes({"table.csv": table, "bundle.json": bundle, "message.hl7": message}[name]())
+        path.write_bytes(FILES[name]())
     return path
 
 
@@ -95,7 +112,7 @@ def measure(network: RunningNetwork, name: str, allergy: str) -> dict:
         "seconds": adding.result(),
         "node_grew_mib": peak_mib(network.place("north").pid) - before_mib,
         "read_ms": {
-            when: {"p50": median(times), "worst": max(times)}
+            when: {"p50": median(times), "p90": round(quantiles(times, n=10)[-1]), "worst": max(times)}
             for when, times in (("usual", usual), ("meanwhile", meanwhile))
         },
     }
@@ -107,7 +124,7 @@ def main() -> None:
         network.ask("key", "new", "ola", "--no-passphrase")
         network.ask("patient", "register", "--as", "ola", "--node", "north")
         record = network.add_record()
-        for name in sys.argv[1:] or ("table.csv", "table.zip", "bundle.json", "message.hl7"):
+        for name in sys.argv[1:] or FILES:
             sys.stdout.write(json.dumps(measure(network, name, record)) + "\n")
             sys.stdout.flush()
 

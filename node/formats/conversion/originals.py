@@ -16,6 +16,7 @@ Example: a message has two equal results without an order number. They get two i
 diagnosis that two sections of a document state equally gets one.
 """
 
+import logging
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
@@ -29,6 +30,7 @@ import msgspec
 from caretrace.text import EncodingError, decode_text
 from node.formats.analysis.classification import classify_resource, coded_categories
 from node.formats.analysis.contents import starts_like_hl7v2
+from node.formats.analysis.isolated import AnalysisFailedError, call_isolated, is_large
 from node.formats.conversion.cda import convert_cda
 from node.formats.conversion.dicom_studies import convert_studies, has_studies, may_have_studies
 from node.formats.conversion.excerpts import categories_for_original
@@ -46,6 +48,7 @@ from node.formats.conversion.facts import (
     Json,
 )
 from node.formats.conversion.settings import NO_SETTINGS, ConversionSettings
+from node.formats.conversion.transfer import pack_conversions, unpack_conversions
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.file_formats import (
     CDA_ID,
@@ -58,9 +61,12 @@ from node.formats.fhir.file_formats import (
 from node.formats.hl7v2.charsets import Hl7File
 from node.formats.text_extraction import decode_stored, from_base64
 from node.formats.xml_tree import declared_encoding, local_name, parse_xml
+from node.settings.config import EhrSettings
 
 if TYPE_CHECKING:
     from node.formats.hl7v2.parser import Hl7Message
+
+log = logging.getLogger("caretrace.custody")
 
 CONVERTED_BYTES_MAX = 128 << 20
 """Attack: each of thousands of results repeats a huge field of its order."""
@@ -166,7 +172,25 @@ def _begins_like_cda(beginning: bytes) -> bool:
 
 
 def convert_cda_or_hl7v2(content: bytes, settings: ConversionSettings = NO_SETTINGS) -> list[Conversion]:
-    """Return the conversion of a document, or of each message of a file. What cannot be read is a gap."""
+    """Return the conversion of a document, or of each message of a file. What cannot be read is a gap.
+
+    A large content is parsed in another process (docs/adr/0094). This blocks.
+    """
+    if is_large(content):
+        try:
+            return unpack_conversions(call_isolated(convert_and_pack, content, settings.source))
+        except AnalysisFailedError:
+            # A gap would be stored for good, although the process may only have been killed.
+            log.warning("the process that converts a large original has failed, so the node converts it")
+    return _convert_or_name_gap(content, settings)
+
+
+def convert_and_pack(content: bytes, source: EhrSettings) -> bytes:
+    """Convert a content in the process that ``convert_cda_or_hl7v2`` has started."""
+    return pack_conversions(_convert_or_name_gap(content, ConversionSettings(source)))
+
+
+def _convert_or_name_gap(content: bytes, settings: ConversionSettings) -> list[Conversion]:
     try:
         found = _convert(content, settings)
         _require_limits(found, CONVERTED_BYTES_MAX)

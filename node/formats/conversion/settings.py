@@ -13,10 +13,17 @@ class ConversionSettings:
     Attributes:
         changes_facts: some of them make a difference to a conversion.
         digest: changes with any of them.
+        source: only them, for another process.
     """
 
     def __init__(self, source: EhrSettings) -> None:
         """Take them from a node's ``[source]``."""
+        self.source = EhrSettings(
+            time_zone=source.time_zone,
+            sender_categories=source.sender_categories,
+            sensitive_tests=source.sensitive_tests,
+            confidentiality_codes=source.confidentiality_codes,
+        )
         self.time_zone = source.time_zone
         self._categories = {name.strip().casefold(): each for name, each in source.sender_categories.items()}
         self._labels = {code.strip().casefold(): each for code, each in source.sensitive_tests.items()}
