@@ -103,6 +103,11 @@ class NodeClock:
         """Whether ``now_for`` can differ from ``now_ms``."""
         return bool(self._marks)
 
+    def precedes_standstill(self, made_ms: int) -> bool:
+        """Tell whether a block of this time was made before block time stood still, perhaps by the wrong clocks."""
+        marks = self._marks
+        return bool(marks) and made_ms <= marks[0][0]
+
     def now_for(self, made_ms: int) -> int:
         """Return the time by which something ends that a block of the time ``made_ms`` has made."""
         marks = self._marks

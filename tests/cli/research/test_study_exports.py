@@ -383,6 +383,23 @@ def test_no_table_changes_while_a_hospital_is_down(shared, monkeypatch):
     assert shared.files() == before
 
 
+def test_a_study_that_has_begun_only_by_the_ledgers_time_gets_nothing_yet(shared, monkeypatch):
+    chain = shared.network.chain
+    shared.begin()
+    read = f"record get {shared.records[0][0]} --study {shared.study} --out {shared.out}.json"
+    real_ms = chain.time_ms - 30_000
+
+    with monkeypatch.context() as ahead:
+        for node in shared.network.nodes.values():
+            ahead.setattr(node.context.clock, "machine_ms", lambda: real_ms)
+        assert shared.export(exit_code=4)["code"] == "study.not_open"
+        assert shared.do(read, "ren", 4)["code"] == "consent.denied"
+
+    shared.do(read, "ren")
+    shared.export()
+    assert shared.values()
+
+
 def test_a_stopped_study_and_another_key_are_refused(shared):
     shared.begin()
 

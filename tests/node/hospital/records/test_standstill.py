@@ -3,6 +3,7 @@
 import pytest
 
 from caretrace.protocol.consent import EndExclusion, Exclude, Period
+from caretrace.protocol.people import Delegate
 from node.hospital.people.reader_rights import ReaderRights
 from node.ledger.contracts.entries import PEOPLE
 from tests.support.hospitals import BEN, PIA, Hospitals, refusal_of
@@ -108,3 +109,56 @@ async def test_such_an_exclusion_also_binds_a_search_but_not_the_patient_or_othe
     assert (searched_by(BEN), searched_by(EVA)) == ("consent.denied", "")
     assert await hospitals.south.record_fetcher.fetch_key(chain.request(EVA, hospitals.record))
     assert await north.record_fetcher.fetch_key(chain.request(PIA, hospitals.record, "north"))
+
+
+def ends_in_an_hour(real_s: int):
+    return provision("deny", period=Period(None, real_s + HOUR_S))
+
+
+def exception_begins_in_an_hour(real_s: int):
+    return provision("deny", provisions=(provision(period=Period(real_s + HOUR_S, None)),))
+
+
+@pytest.mark.parametrize("denial", [ends_in_an_hour, exception_begins_in_an_hour])
+@pytest.mark.parametrize("within", ["a consent", "an exclusion"])
+async def test_a_nested_denial_holds_for_its_real_hour(hospitals: Hospitals, wait, denial, within: str) -> None:
+    chain = hospitals.chain
+    nested = denial(chain.time_s - AHEAD_S)
+    if within == "a consent":
+        hospitals.grant(provisions=(nested,))
+    else:
+        hospitals.grant()
+        exception = provision(provisions=(nested,))
+        rule = provision("deny", practitioners=(BEN.key,), provisions=(exception,))
+        assert chain.do("consent.exclude", Exclude(rule, emergency=False), [PIA]).code == "ok"
+    wait(59)
+
+    assert await refusal_of(hospitals.south, chain.request(BEN, hospitals.record)) == "consent.denied"
+    wait(2)
+    assert await hospitals.south.record_fetcher.fetch_key(chain.request(BEN, hospitals.record))
+
+
+async def test_another_consent_permits_what_such_a_denial_excepts(hospitals: Hospitals, wait) -> None:
+    hospitals.grant(provisions=(ends_in_an_hour(hospitals.chain.time_s - AHEAD_S),))
+    hospitals.grant()
+
+    assert await hospitals.south.record_fetcher.fetch_key(hospitals.chain.request(BEN, hospitals.record))
+
+
+@pytest.mark.parametrize("is_by_wrong_clocks", [True, False])
+async def test_a_delegate_reads_for_as_long_as_the_patient_has_meant(hospitals, wait, is_by_wrong_clocks) -> None:
+    """By the wrong clocks, this end is an hour away. Once they are right, it is two days and an hour away."""
+    chain, north = hospitals.chain, hospitals.north
+    chain.register(EVA)
+    if not is_by_wrong_clocks:
+        wait(1)
+    assert chain.do("identity.delegate", Delegate(EVA.key, ("read",), chain.time_s + HOUR_S), [PIA]).code == "ok"
+    wait(59)
+    assert await north.record_fetcher.fetch_key(chain.request(EVA, hospitals.record, "north"))
+    wait(2)
+
+    permit = chain.request(EVA, hospitals.record, "north")
+    if is_by_wrong_clocks:
+        assert await refusal_of(north, permit) == "consent.denied"
+    else:
+        assert await north.record_fetcher.fetch_key(permit)
