@@ -50,6 +50,7 @@ class Worker(ABC, Generic[Key]):
         gather_s: the pause before each round, so that the jobs of several blocks are done together.
         rescan_s: how often ``pending_jobs`` is called. Set it if time alone makes work due.
         needs_current_ledger: nothing is done while this node is behind the other members.
+        runs_in_outage: in an outage, the blocks of the members that answer are enough, because emergencies need it.
         ends_node: an internal error ends the node. Otherwise it is reported, and the worker starts again.
     """
 
@@ -58,6 +59,7 @@ class Worker(ABC, Generic[Key]):
     gather_s: float = 0.0
     rescan_s: float = math.inf
     needs_current_ledger: ClassVar[bool] = False
+    runs_in_outage: ClassVar[bool] = False
     ends_node: ClassVar[bool] = False
 
     def __init__(self, context: MemberContext) -> None:
@@ -131,10 +133,15 @@ class Worker(ABC, Generic[Key]):
             with trio.move_on_at(min(self._retry_at, self._rescan_at)):
                 await self._wake.wait()
             await trio.sleep(self.gather_s)
-            while self.needs_current_ledger and not self._context.is_current():  # noqa: ASYNC110
+            while self._waits_for_ledger():  # noqa: ASYNC110
                 await trio.sleep(CURRENT_EVERY_S)
             self._wake = trio.Event()
             await self._pausing_after_disk_errors(partial(self.step, retries=trio.current_time() >= self._retry_at))
+
+    def _waits_for_ledger(self) -> bool:
+        if not self.needs_current_ledger or self._context.is_current():
+            return False
+        return not (self.runs_in_outage and self._context.is_in_outage())
 
     async def _pausing_after_disk_errors(self, act: Callable[[], Awaitable[None]]) -> None:
         try:

@@ -253,6 +253,18 @@ def restore_north(region: Region) -> None:
     region.got[region.allergies["north"]] += 1
 
 
+def a_restored_node_serves_a_patient_without_a_key(region: Region) -> None:
+    network = region.network
+    as_ben = ("--wallet", str(network.folder / "wallet"), "--node", f"http://ben@{network.place('south').http}")
+    find = ("patient", "find", "Edda Famb", "--born", "1911-02-11", "--everywhere", *as_ben)
+    (edda,) = (each["patient"] for each in until(lambda: network.ask(*find)["patients"], tell=region.north.log))
+    ben = region.client("ben")
+    case = ben.emergencies.open(edda, reason="OVRER", words="found unconscious")
+    allergies = [each for each in ben.records.of_patient(edda) if each.category == "allergy"]
+
+    assert any(b"value-1-" in ben.records.read(each.id, case=case).content for each in allergies)
+
+
 def each_read_is_in_the_trail_once(region: Region) -> None:
     network = region.network
     until(lambda: not any(map(region.owed, ("north", "south"))), tell=region.north.log)
@@ -296,6 +308,7 @@ def test_emergencies_work_with_two_of_four_hospitals_down_and_leave_each_trace_o
         read_on_the_page_with_a_key(region, pc)
         entries_are_owed(region)
         restore_north(region)
+        a_restored_node_serves_a_patient_without_a_key(region)
 
         for name in ("east", "west"):
             network.run("start", "--background", "--home", str(network.place(name).home))

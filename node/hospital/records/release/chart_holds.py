@@ -90,6 +90,7 @@ class ChartHolds(Worker[str]):
     name = "closures"
     rescan_s = 30.0
     needs_current_ledger = True
+    runs_in_outage = True
 
     on_freeze = RequiredHook[Callable[[bytes], None]]()
 
