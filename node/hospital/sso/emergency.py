@@ -26,14 +26,16 @@ from caretrace.protocol.emergency import (
 )
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.outage import encode_request
-from caretrace.protocol.refusals import explain
+from caretrace.protocol.refusals import explain, refusal_of
 from caretrace.protocol.signatures import public_key_of
-from caretrace.protocol.transaction import derived_id, encode_envelope, sign_body
+from caretrace.protocol.transaction import Transaction, decode_transaction, derived_id, encode_envelope, sign_body
 from node.hospital.member.custodian import NONCE_BYTES, ReleaseRefusedError
 from node.hospital.member.threads import in_thread
 from node.hospital.records.release.outage import NO_OUTAGE
+from node.hospital.records.release.outage_seconds import SECOND_NEEDED
 from node.hospital.services import NodeServices
 from node.hospital.sso.schemas import (
+    USUAL_HINT,
     Agreement,
     Emergency,
     EmergencyRequest,
@@ -54,6 +56,12 @@ from node.ledger.views.emergency import list_emergencies
 _WITH_OWN_KEYS = (
     "before protocol version 3, two clinicians with keys of their own must sign (caretrace access emergency), "
     "or the waiting emergencies must be reviewed. Ask the hospital that has the records for the facts by telephone"
+)
+
+_SECOND_IN_OUTAGE = (
+    "call a physician, nurse, midwife or paramedic at another hospital whose node runs ({hospitals}), and read them "
+    "the number {number}. They agree at their hospital's login. Then open the emergency again. If nobody answers, do "
+    "not delay treatment: ask the hospital that has the records for the facts by telephone"
 )
 
 _NEWEST_EMERGENCIES = 8
@@ -119,7 +127,7 @@ class BreakGlassService:
         outcome = await self._sender.wait(sent, MAY_YET_OPEN)
         if self._opening.get((user.did, did)) is sent:
             del self._opening[user.did, did]
-        if outcome.code == "emergency.second_needed":
+        if outcome.code == SECOND_NEEDED:
             raise self._second_needed(user, outcome)
         require_accepted(outcome)
         case = derived_id(outcome.id)
@@ -129,18 +137,33 @@ class BreakGlassService:
 
     async def _open_in_outage(self, user: UserWithKeys, payload: OpenEmergencyByLogin) -> Emergency:
         context = self._services.context
-        now_s = context.now_s()
         seed = user.keys.signing
-        signing = (random(NONCE_BYTES), now_s, user.person.member, [public_key_of(seed)])
+        signing = (random(NONCE_BYTES), context.now_s(), user.person.member, [public_key_of(seed)])
         body = encode_request(context.custodian.chain_id, *signing, payload)
+        request = await self._with_second(user, decode_transaction(encode_envelope(body, [sign_body(body, seed)])))
         try:
-            case = await self._services.outage_log.open_emergency(encode_envelope(body, [sign_body(body, seed)]))
+            case = await self._services.outage_log.open_emergency(request.envelope)
         except ReleaseRefusedError as error:
             is_passing = error.code in (NO_OUTAGE, VaultUnreachableError.code)
             failure = FailureKind.UNAVAILABLE if is_passing else FailureKind.NOT_PERMITTED
             raise SsoRequestError(failure, error.code, str(error), hint=NO_QUORUM_HINT) from None
-        until_s = now_s + self._services.genesis.parameters.case_s
+        until_s = request.body.not_after_s + self._services.genesis.parameters.case_s
         return Emergency(case=IdKind.CASE.id(case), until_s=until_s, in_outage=True)
+
+    async def _with_second(self, user: UserWithKeys, request: Transaction) -> Transaction:
+        """Return the request of an outage; or, if it needs a second signer, the one to which a colleague has agreed."""
+        refusal = self._services.outage_log.refusal_of(request)
+        if refusal is None or refusal.code != SECOND_NEEDED:
+            return request
+        request_id, cosigned = await self._services.outage_seconds.ask(request, user.keys.signing)
+        if cosigned:
+            return decode_transaction(cosigned)
+        number = request_id.hex()[:NUMBER_DIGITS]
+        hospitals = other_treating_members(self._ledger.state, user.person.member)
+        hint = _SECOND_IN_OUTAGE.format(hospitals=", ".join(hospitals), number=number)
+        facts = {**dict(refusal.data), "number": number, "hospitals": hospitals}
+        detail = refusal_of(refusal.code).text(refusal.data)
+        raise SsoRequestError(FailureKind.NOT_PERMITTED, refusal.code, detail, hint=hint, facts=facts)
 
     async def vouch(self, user: UserWithKeys, request: VouchRequest) -> Agreement:
         """Agree to the emergency that a practitioner of another hospital is about to open.
@@ -155,11 +178,24 @@ class BreakGlassService:
         self._require_fresh(user)
         about = parse_did_field(request.patient, "patient"), parse_did_field(request.practitioner, "practitioner")
         login = await in_thread(self._journal.record_login, user.login, self._services.wall_ms() // 1000)
+        if self._services.context.is_in_outage():
+            return self._agree_in_outage(user, *about)
         outcome = await self._sender.commit(Vouch(*about, login), [user.keys.signing])
         require_accepted(outcome)
         (event,) = outcome.events
         assert isinstance(event, EmergencyVouched), "this is the only event of the transaction"
         return Agreement(transaction=outcome.id.hex(), until_s=event.until_ms // 1000)
+
+    def _agree_in_outage(self, user: UserWithKeys, patient: bytes, practitioner: bytes) -> Agreement:
+        seconds = self._services.outage_seconds
+        for each in seconds.waiting():
+            if (each.request.arguments.patient, each.practitioner) == (patient, practitioner):
+                if refusal := seconds.agree(each, user.keys.signing):
+                    detail = refusal_of(refusal.code).text(refusal.data)
+                    raise SsoRequestError(FailureKind.NOT_PERMITTED, refusal.code, detail, hint=USUAL_HINT)
+                return Agreement(transaction=each.request.id.hex(), until_s=each.until_s)
+        code = "emergency.number_unknown"
+        raise SsoRequestError(FailureKind.NOT_FOUND, code, "no such emergency waits for a second", hint=USUAL_HINT)
 
     def _require_fresh(self, user: UserWithKeys) -> None:
         require_recent_login(user.login, self._services.wall_ms() // 1000, "an emergency")

@@ -105,7 +105,7 @@ async function answered(answer) {
   if (answer.ok) return answer;
   const problem = await answer.json().catch(() => ({}));
   const code = problem.no_quorum ? 'tx.no_quorum' : problem.code ?? 'node.bad_answer';
-  const trouble = new Trouble(code, problem.detail ?? problem.title ?? `the node answered ${answer.status}`, { field: problem.field });
+  const trouble = new Trouble(code, problem.detail ?? problem.title ?? `the node answered ${answer.status}`, problem);
   return Promise.reject(Object.assign(trouble,
     { status: answer.status, after: answer.headers.get('retry-after'), transaction: problem.transaction, isPending: problem.pending === true }));
 }

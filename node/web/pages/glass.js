@@ -50,7 +50,7 @@ export function show(here) {
 async function secondCard({ me, names }, why, { facts, proof }) {
   const members = await getAll(me, '/v1/members', {}, 'members', 'after');
   const others = members.filter(({ name, treats, predecessors = [] }) => treats && ![name, ...predecessors].includes(me.member)).map(({ name }) => name);
-  const number = proof.transaction.slice(0, NUMBER_DIGITS);
+  const number = facts.number ?? proof.transaction.slice(0, NUMBER_DIGITS);
   return h('section', { class: 'card alarm stack', tabindex: '-1' },
     h('p', { class: 'kind' }, icon('alert'), words('glass.second')),
     h('p', {}, words(`glass.why.${why}`, { hospital: names.hospital(String(facts[why])) })),

@@ -234,7 +234,21 @@ class OutageLog(SingleJobWorker):
         ledger.provisional.update(disclosure.permit_writes())
         return disclosure
 
+    def refusal_of(self, request: Transaction) -> ContractError | None:
+        """Return why the ledger's rule refuses a request, with its facts; None if it does not. This stores nothing."""
+        try:
+            self._put_to_rule(request, request.body.not_after_s * 1000)
+        except ContractError as error:
+            return error
+        return None
+
     def _execute(self, request: Transaction, time_ms: int) -> StateChanges:
+        try:
+            return self._put_to_rule(request, time_ms)
+        except ContractError as error:
+            raise ReleaseRefusedError(error.code, refusal_of(error.code).text(error.data)) from None
+
+    def _put_to_rule(self, request: Transaction, time_ms: int) -> StateChanges:
         ledger = self._context.ledger
         block = ExecutionContext(
             tx_id=b"",
@@ -250,10 +264,7 @@ class OutageLog(SingleJobWorker):
             chain_id=self.chain_id,
             version=version_in_force(ledger.state),
         )
-        try:
-            return execute_request(block, self._pending_state(), request)
-        except ContractError as error:
-            raise ReleaseRefusedError(error.code, refusal_of(error.code).text(error.data)) from None
+        return execute_request(block, self._pending_state(), request)
 
     def _unreported(self) -> list[Transaction]:
         """Return the owed requests that the ledger lacks: the emergencies first, each kind in the order of signing."""

@@ -11,6 +11,9 @@ from caretrace.protocol.codec import parse_typed_id
 from caretrace.protocol.emergency import ReviewCase
 from caretrace.protocol.members import ProposeAnyChange, SetTreatmentGround, VoteOn
 from caretrace.protocol.transaction import derived_id
+from node.ledger.contracts.emergency import CASES
+from node.ledger.contracts.entries import PEOPLE
+from node.ledger.contracts.outage import OUTAGES
 from tests.support.fhir_gateways import LABORATORY, PIA, Hospital, PresentChain, code_of, observation
 from tests.support.governance_ledger import organisation
 from tests.support.live_node import LiveChain
@@ -72,6 +75,33 @@ async def test_a_clinician_elsewhere_agrees_with_a_login_and_the_emergency_opens
     assert {"type": "agreed-to-emergency-of", "valueString": shown["practitioner"]} in event["resource"]["entity"][-1][
         "detail"
     ]
+
+
+@pytest.mark.parametrize("protocol_version", [9])
+async def test_without_a_quorum_a_clinician_elsewhere_agrees_with_a_login_and_the_review_names_both(
+    north: Hospital, south: Hospital, chain: LiveChain, nodes
+) -> None:
+    made = await north.ask(LABORATORY, "POST", "/Observation", 201, json=observation(await north.create_patient("N-1")))
+    glass = f"/Patient/{await south.create_patient('S-9')}/$break-the-glass"
+    why = said(reason="OVRER", words="coma")
+    first = values(await south.ask("ito", "POST", glass, 201, json=why))["case"]
+    chain.do("access.review", ReviewCase(parse_typed_id("b", first), "unjustified"), [service("north")], "north")
+    await north.ask("ana", "GET", "/AuditEvent")  # The first login enrols her.
+    chain.is_in_outage = chain.is_holding = True
+
+    refused = await south.ask("ito", "POST", glass, 403, json=why)
+    number = said(number=refused["issue"][0]["diagnostics"].partition("the number ")[2][:12])
+    shown = values(await north.ask("ana", "POST", "/Patient/$refused-emergency", json=number))
+    assert (code_of(refused), shown["member"], shown["reason"]) == ("emergency.second_needed", "south", "OVRER")
+    assert await south.ask("ito", "POST", glass, 403, json=why) == refused
+    await north.ask("ana", "POST", "/Patient/$vouch", 201, json=number)
+    case = parse_typed_id("b", values(await south.ask("ito", "POST", glass, 201, json=why))["case"])
+    await south.ask("ito", "GET", f"/Observation/{made['id']}")
+
+    chain.is_in_outage = chain.is_holding = False
+    await nodes["south"].outage_log.step()
+    assert PEOPLE.get(chain.kept.state, CASES.get(chain.kept.state, case).second).member == "north"
+    assert not OUTAGES.get(chain.kept.state, case).would_refuse
 
 
 async def test_a_declared_treatment_opens_reads_and_searches_at_the_gateway(
