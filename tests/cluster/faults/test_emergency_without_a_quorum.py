@@ -257,7 +257,8 @@ def a_restored_node_serves_a_patient_without_a_key(region: Region) -> None:
     network = region.network
     as_ben = ("--wallet", str(network.folder / "wallet"), "--node", f"http://ben@{network.place('south').http}")
     find = ("patient", "find", "Edda Famb", "--born", "1911-02-11", "--everywhere", *as_ben)
-    (edda,) = (each["patient"] for each in until(lambda: network.ask(*find)["patients"], tell=region.north.log))
+    until(lambda: network.ask(*find)["patients"], tell=region.north.log)
+    (edda,) = (each["patient"] for each in network.ask(*find)["patients"])
     ben = region.client("ben")
     case = ben.emergencies.open(edda, reason="OVRER", words="found unconscious")
     allergies = [each for each in ben.records.of_patient(edda) if each.category == "allergy"]

@@ -9,7 +9,6 @@ from node.formats.conversion import originals
 from node.formats.conversion.originals import convert_cda_or_hl7v2
 from node.formats.conversion.settings import ConversionSettings
 from node.settings.config import EhrSettings
-from tests.support.source_tree import ROOT
 
 pytestmark = pytest.mark.slow
 
@@ -23,7 +22,13 @@ MESSAGE = b"\r".join(
         b"OBX|2|NM|X2^Count^L||60|/min|||||F",
     )
 )
-DOCUMENT = (ROOT / "tests/cases/files/allergy.xml").read_bytes()
+DOCUMENT = b"""<ClinicalDocument xmlns="urn:hl7-org:v3" xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance">
+<id root="2.999.7" extension="1"/><effectiveTime value="20260105"/><component><structuredBody><component><section>
+<code code="30954-2" codeSystem="2.16.840.1.113883.6.1"/><title>Results</title><text>Well controlled: 5.40 %</text>
+<entry><observation classCode="OBS" moodCode="EVN"><id root="2.999.8" extension="1"/>
+<code code="4548-4" codeSystem="2.16.840.1.113883.6.1" displayName="Haemoglobin A1c"/><statusCode code="completed"/>
+<effectiveTime value="202601050900"/><value xsi:type="PQ" value="5.40" unit="%"/></observation></entry>
+</section></component></structuredBody></component></ClinicalDocument>"""
 
 
 def in_full(conversions):

@@ -115,22 +115,22 @@ def ends_in_an_hour(real_s: int):
     return provision("deny", period=Period(None, real_s + HOUR_S))
 
 
-def exception_begins_in_an_hour(real_s: int):
-    return provision("deny", provisions=(provision(period=Period(real_s + HOUR_S, None)),))
+def begins_in_an_hour(real_s: int):
+    return provision(period=Period(real_s + HOUR_S, None))
 
 
-@pytest.mark.parametrize("denial", [ends_in_an_hour, exception_begins_in_an_hour])
-@pytest.mark.parametrize("within", ["a consent", "an exclusion"])
-async def test_a_nested_denial_holds_for_its_real_hour(hospitals: Hospitals, wait, denial, within: str) -> None:
+@pytest.mark.parametrize("rule", ["a consent's denial ends", "its exception begins", "an exclusion's exception begins"])
+async def test_a_nested_denial_holds_for_its_real_hour(hospitals: Hospitals, wait, rule: str) -> None:
     chain = hospitals.chain
-    nested = denial(chain.time_s - AHEAD_S)
-    if within == "a consent":
-        hospitals.grant(provisions=(nested,))
+    real_s = chain.time_s - AHEAD_S
+    if rule == "a consent's denial ends":
+        hospitals.grant(provisions=(ends_in_an_hour(real_s),))
+    elif rule == "its exception begins":
+        hospitals.grant(provisions=(provision("deny", provisions=(begins_in_an_hour(real_s),)),))
     else:
         hospitals.grant()
-        exception = provision(provisions=(nested,))
-        rule = provision("deny", practitioners=(BEN.key,), provisions=(exception,))
-        assert chain.do("consent.exclude", Exclude(rule, emergency=False), [PIA]).code == "ok"
+        denial = provision("deny", practitioners=(BEN.key,), provisions=(begins_in_an_hour(real_s),))
+        assert chain.do("consent.exclude", Exclude(denial, emergency=False), [PIA]).code == "ok"
     wait(59)
 
     assert await refusal_of(hospitals.south, chain.request(BEN, hospitals.record)) == "consent.denied"

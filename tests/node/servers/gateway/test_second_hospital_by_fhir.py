@@ -22,8 +22,8 @@ from tests.support.sso_hospital import ADMISSIONS, AUDIT, FHIR
 
 
 @pytest.fixture
-def chain(tmp_path: Path) -> Iterator[LiveChain]:
-    live = PresentChain(tmp_path)
+def chain(tmp_path: Path, protocol_version: int) -> Iterator[LiveChain]:
+    live = PresentChain(tmp_path, version=protocol_version)
     live.register(PIA)
     yield live
     live.close()
@@ -86,7 +86,7 @@ async def test_without_a_quorum_a_clinician_elsewhere_agrees_with_a_login_and_th
     why = said(reason="OVRER", words="coma")
     first = values(await south.ask("ito", "POST", glass, 201, json=why))["case"]
     chain.do("access.review", ReviewCase(parse_typed_id("b", first), "unjustified"), [service("north")], "north")
-    await north.ask("ana", "GET", "/AuditEvent")  # The first login enrols her.
+    await north.ask("ana", "POST", "/Patient/$refused-emergency", 404, json=said(number="0" * 12))  # It enrols her.
     chain.is_in_outage = chain.is_holding = True
 
     refused = await south.ask("ito", "POST", glass, 403, json=why)

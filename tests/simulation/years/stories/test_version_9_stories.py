@@ -25,10 +25,10 @@ STORIES = {
 }
 
 
-@pytest.mark.parametrize(("seed", "person", "events"), STORIES.values(), ids=STORIES)
-def test_the_laws_hold(seed: int, person: str, events: str) -> None:
+@pytest.mark.parametrize(("story", "person", "events"), STORIES.values(), ids=STORIES)
+def test_the_laws_hold(story: int, person: str, events: str) -> None:
     steps = [Step(event, person, "north", 1) for event in events.split()]
 
-    report = live(seed, steps)
+    report = live(story, steps)
 
     assert (len(report.steps), report.refusals, report.breaches) == (len(steps), {}, {}), str(report)
