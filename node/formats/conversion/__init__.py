@@ -1,7 +1,7 @@
 """Converts C-CDA documents and HL7 v2 messages to FHIR R4 resources (docs/spec/conversion.md).
 
 ``originals`` chooses the mapper, ``settings`` has what the hospital says about its messages, and ``facts`` has what
-mappers return.
+mappers return. ``transfer`` brings that from the process that converts a large original.
 
 * C-CDA: begin with ``cda``. ``cda_entries`` maps coded entries, with ``cda_values`` and ``cda_dosage``.
   ``cda_passages`` finds their narrative, ``cda_contradictions`` compares the two, and ``cda_narrative`` copies
