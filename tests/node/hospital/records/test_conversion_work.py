@@ -76,7 +76,7 @@ async def test_a_summary_with_an_x_ray_and_a_sensitive_topic_takes_one_parse_and
 
 
 async def test_a_new_summary_and_each_of_its_facts_are_classified_once(town, monkeypatch):
-    classified = spy_on(monkeypatch, classification, "classify_resource")
+    classified = spy_on(monkeypatch, classification, "classify_named")
 
     await town.ingest(ccd(HEPARIN, RAMIPRIL, X_RAY))
 
