@@ -2,7 +2,8 @@
 
 A message is synced to the disk with an *entry*, which describes it and also stays in memory. It stays until it is
 *carried out*: applied to the patient index, the visits and the chart. A crash in between repeats that. A patient's
-messages run in their order of arrival, and those of different patients run together.
+messages run in their order of arrival, and those of different patients run together. A result takes those that wait
+behind it along to the ledger, so that their own turns need no block.
 
 * While the ledger or the disk fails, the failure is *transient*. The message is tried again after five seconds, and its
   patient's later messages wait.
@@ -19,10 +20,12 @@ Example: a result comes for an MRN that has no chart and cannot get one yet, and
 passes it, and registers her. The result is then tried again, stored, and removed from the inbox.
 """
 
+import dataclasses
 import logging
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from itertools import takewhile
 from typing import NamedTuple
 
 import trio
@@ -49,6 +52,7 @@ from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import SingleJobWorker
 from node.hospital.people.unclaimed import PatientRegistrar, PatientRegistrationError
+from node.hospital.records.conversion.first_reports import MESSAGE_BYTES_MAX, TOGETHER_MAX
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import (
     DataKeyDamagedError,
@@ -84,6 +88,15 @@ class InboxMetrics(NamedTuple):
     parked: int
     delay_s: float
     used: float
+
+
+def _is_routine_result(entry: InboxEntry) -> bool:
+    is_plain = not (entry.restricts_reads or entry.failure or entry.identifiers or entry.people)
+    return entry.kind == "ORU" and is_plain and entry.size_bytes <= MESSAGE_BYTES_MAX
+
+
+def _without_times(notice: Hl7Event) -> Hl7Event:
+    return dataclasses.replace(notice, fingerprint="", event_s=0, recorded_s=0, sent_s=0, is_correction=False)
 
 
 class Hl7Inbox(SingleJobWorker):
@@ -363,13 +376,23 @@ class Hl7Inbox(SingleJobWorker):
             await self._handler.visits.protect(mrn, reasons, event_s)
 
     async def _carry_out(self, entry: InboxEntry, notice: Hl7Event, message: bytes) -> str:
-        outcome = await self._handler.carry_out(notice, message)
+        behind = self._queue.behind(entry, TOGETHER_MAX - 1) if _is_routine_result(entry) else []
+        outcome = await self._handler.carry_out(notice, message, self._read_alike(notice, behind))
         # A corrected resend replaces the parked message.
         if self._queue.parked:
             for each in self._queue.of_mrns((*entry.mrns, *self._describer.people_in(notice.subjects))):
                 if each.is_parked and (each.content == entry.content or await self._is_mended_by(each, message)):
                     await self.discard(each.id, leaves_gap=False)
         return outcome
+
+    def _read_alike(self, notice: Hl7Event, entries: Iterable[InboxEntry]) -> Iterator[bytes]:
+        """Yield messages as long as they are results that say the same of their patient and visit. This blocks."""
+        with suppress(Hl7MessageError, VaultError, ValueError):  # That message's own turn reports it.
+            for entry in takewhile(_is_routine_result, entries):
+                found = self._read(entry)
+                if found is None or _without_times(found[0]) != _without_times(notice):
+                    return
+                yield found[1]
 
     async def _is_mended_by(self, parked: InboxEntry, message: bytes) -> bool:
         def compare() -> bool:

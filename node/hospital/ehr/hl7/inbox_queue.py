@@ -8,6 +8,7 @@ from bisect import bisect_left, insort
 from collections import Counter
 from collections.abc import Iterable
 from heapq import heappop, heappush
+from itertools import takewhile
 
 from node.hospital.ehr.hl7.inbox_store import InboxEntry
 
@@ -99,6 +100,12 @@ class InboxQueue:
         while entry.id not in self.running and (earlier := self._blocker(entry)):
             entry = earlier
         return entry
+
+    def behind(self, entry: InboxEntry, count: int) -> list[InboxEntry]:
+        """Return up to ``count`` entries that will run right after one, as long as they have just its MRNs."""
+        places = {place for mrn in _queue_names(entry) for place in self._queues.get(mrn, [])[: count + 1]}
+        others = (self.entries[name] for _, name in sorted(places) if name != entry.id)
+        return [*takewhile(lambda each: each.mrns == entry.mrns and each.serial > entry.serial, others)][:count]
 
     def _blocker(self, entry: InboxEntry) -> InboxEntry | None:
         for mrn in _queue_names(entry):

@@ -44,6 +44,13 @@ class ConversionPlan:
     unlabelled: list[str] = field(default_factory=list)
     others: set[bytes] = field(default_factory=set)
 
+    @property
+    def only_adds(self) -> bool:
+        """Whether it adds records without labels, and changes no other, so that no later plan depends on its end."""
+        is_labelled = any(each.about.sensitivities or each.about.guessed for each in self.deliveries)
+        changes_others = self.others or self.withdrawals or self.unlabelled or self.labels or self.categories
+        return not (is_labelled or changes_others or any(each.how.record for each in self.deliveries))
+
 
 def without_added_elements(delivery: IngestItem) -> Json:
     """Return what the sender has said of a fact. The ids and references that the node has added have no topic."""

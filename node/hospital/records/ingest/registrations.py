@@ -219,11 +219,15 @@ class RecordRegistrationWorker(Worker[bytes]):
         """Store a registration, in the transaction that stores its records. This blocks."""
         self._rows.put(key or registration.records[0], registration)
 
+    def note_new(self, *registrations: PendingRegistration) -> None:
+        """Let the records of stored registrations count as pending. The caller must ``submit`` them."""
+        for each in registrations:
+            self._note(each.records[0], each)
+
     async def submit(self, *registrations: PendingRegistration) -> TransactionRejection | None:
         """Submit new, stored registrations. If this node rejects some, remove their records and return one reason."""
         keys = [each.records[0] for each in registrations]
-        for key, registration in zip(keys, registrations, strict=True):
-            self._note(key, registration)
+        self.note_new(*registrations)
         rejection = None
         try:
             answers = await self._context.submit([each.envelope for each in registrations])
