@@ -30,7 +30,7 @@ def is_first_report(components: IngestComponents, chart: IngestRecordLookup, ver
     table = components.held.derivations
     if ConversionRoleFlags.ORIGINAL not in table.role_of(require_record(state, version)):
         return False
-    if len(load_versions(state, version)) > 1 or read_row_unless_damaged(table.find_original, version):
+    if len(load_versions(state, version)) > 1 or read_row_unless_damaged(table.find_original, version) is not None:
         return False
     record = IdKind.RECORD.id(version)
     document = chart.document(record) if chart.current(record) else None
