@@ -35,21 +35,22 @@ const hasOpened = ({ came }) => !OPENED_NOTHING.includes(came);
 /** @param {any} here */
 export async function show(here) {
   const { me, names, patient, offers } = here;
-  const status = await get(me, '/v1/status');
+  // A browser sends six requests at once, so those for which others wait come first.
+  const status = get(me, '/v1/status');
   const account = Account.load(here);
   const accountOrChart = account.catch(() => new Account(here));
-  const [person, loading] = [get(me, `/v1/people/${patient}`), loadWeek(here, status, accountOrChart)];
+  const access = offers('allowed') ? AccessList.load(here, account) : null;
   // The emergencies and the people of the week must be shown also if one of the other parts fails.
   const failed = () => words('home.notLoaded');
-  const [week, about, requests, forOthers, records, readers, news] = await Promise.all([
-    loading.then((loaded) => weekSection(here, loaded)), person,
-    offers('allowed') && status.protocol.version >= 2 ? requestLines(here, account).catch(() => [task('requests', '#allowed', words('home.noRequests'))]) : [],
+  const noRequests = () => [task('requests', '#allowed', words('home.noRequests'))];
+  const [week, about, requests, forOthers, records, readers, news, rules] = await Promise.all([
+    status.then(async (known) => weekSection(here, await loadWeek(here, known, accountOrChart))), get(me, `/v1/people/${patient}`),
+    status.then(({ protocol }) => (access && protocol.version >= 2 ? requestLines(here, account).catch(noRequests) : [])),
     patient === me.did ? familyTasks(here).catch(() => [task('family-requests', '#acting', words('home.noFamily'))]) : [],
-    newRecords(here, account).catch(failed), offers('allowed') ? readerNames(here, account).catch(failed) : null, newsOf(here, status),
+    newRecords(here, account).catch(failed), access && readerNames(here, access).catch(failed), status.then((known) => newsOf(here, known)),
+    access?.then((list) => list.rules, () => []) ?? [], // If the consents do not load, the row about who has access says so.
     names.hasPatient(patient) || names.lookPatients([patient]).catch(() => null), // Without a name, the page has its title.
   ]);
-  // If the consents do not load, the row about who has access says so.
-  const rules = patient === me.did && offers('allowed') ? await account.then((loaded) => loaded.allRules()).catch(() => []) : [];
   const tasks = [...patient === me.did ? ownTasks(about, rules) : [], ...requests, ...forOthers];
   return html`
     <div class="page-head"><h1>${names.patientName(patient) || (patient === me.did && me.name) || words('home.title')}</h1></div>
@@ -230,10 +231,10 @@ async function newRecords({ me }, account) {
 /**
  * Everybody whom Sharing lists as able to read.
  * @param {any} here
- * @param {Promise<Account>} account
+ * @param {Promise<AccessList>} access
  */
-async function readerNames(here, account) {
-  const [list, research] = await Promise.all([AccessList.load(here, account), loadResearch(here)]);
+async function readerNames(here, access) {
+  const [list, research] = await Promise.all([access, loadResearch(here)]);
   if (!list.isComplete) return words('home.notLoaded');
   const readers = [
     ...new Set(list.unblockedEmergencies.map(({ practitioner }) => words('home.inEmergency', { who: nameOf(here, practitioner) }))),
