@@ -145,6 +145,8 @@ class ServedReads(Struct, kw_only=True):
     reads: list[ServedRead]
     refused: list[RefusedRead]
     descriptions: list[Hex] = []
+    # By transaction, if they were requested. The reader fetches a missing one separately.
+    receipts: Omittable[dict[str, bytes]] = UNSET
 
 
 class DisclosedRead(Struct, kw_only=True):

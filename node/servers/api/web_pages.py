@@ -124,7 +124,7 @@ class WebPagesMiddleware:
 
 
 class ListCompressionMiddleware:
-    """ASGI middleware: compresses the long lists that the pages load, if the client accepts that.
+    """ASGI middleware: compresses the long lists and the batches of records that the pages load, if they accept it.
 
     Attack: another site guesses a secret from the lengths of compressed bodies. It cannot sign the requests for that.
     """
@@ -134,8 +134,9 @@ class ListCompressionMiddleware:
         self._compressing = GZipMiddleware(app, minimum_size=4096, compresslevel=5)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Pass a request on. Ciphertext does not get smaller."""
-        is_list = scope["type"] == "http" and scope["method"] == "GET" and not scope["path"].endswith("/content")
+        """Pass a request on. Ciphertext does not get smaller, unless it is in JSON."""
+        is_get = scope["type"] == "http" and scope["method"] == "GET"
+        is_list = (is_get and not scope["path"].endswith("/content")) or scope.get("path") == "/v1/accesses"
         await (self._compressing if is_list else self._app)(scope, receive, send)
 
 

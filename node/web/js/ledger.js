@@ -80,7 +80,11 @@ export async function sealed(body, signatures) {
 
 async function receipt(me, network, transaction, waitS) {
   const answer = await ask(me, 'GET', `/v1/transactions/${transaction}/receipt?wait=${waitS}`);
-  const data = new Uint8Array(await answer.arrayBuffer());
+  return provenBy(new Uint8Array(await answer.arrayBuffer()), network, transaction);
+}
+
+/** What came of a transaction, by a receipt that is here already. */
+export async function provenBy(data, network, transaction) {
   const found = await verified(data, network);
   if (found.transaction !== transaction) throw new Trouble('receipt.invalid', 'the receipt of another transaction');
   return { ...found, receipt: data };

@@ -3,7 +3,7 @@ import { commitmentKeyOf, fileNameKeyOf, openBlob } from './blobs.js';
 import { LETTERS, fromBase64, join, parseDid, rawId, same, sha256, typedId, unhex, utf8 } from './bytes.js';
 import { inOrder } from './calls.js';
 import { Trouble } from './errors.js';
-import { argumentsOf, commit, event, findMember, proven, provenIfKept, required, signedCall, signedInOutage, submit } from './ledger.js';
+import { argumentsOf, commit, event, findMember, proven, provenBy, provenIfKept, required, signedCall, signedInOutage, submit } from './ledger.js';
 import { commitByLogin, readByLogin } from './logins.js';
 import { pack } from './msgpack.js';
 import { ask, get, getAll } from './node.js';
@@ -104,10 +104,10 @@ export async function readRecords(me, network, records, purpose, emergency, each
     await readByLogin(me, records, each);
     return;
   }
-  const { protocol, in_outage: isInOutage } = await statusToSign(me, emergency);
   for (const some of groupsOf(records, CHECKED_MAX)) {
     // Many refusals would block permitted reads, so the ledger is asked only for what it permits.
-    const refused = await refusalsOf(me, some, purpose, emergency);
+    const [{ protocol, in_outage: isInOutage }, refused] =
+      await Promise.all([statusToSign(me, emergency), refusalsOf(me, some, purpose, emergency)]);
     for (const [record, trouble] of refused) each(record, null, trouble);
     const permitted = some.filter(({ record }) => !refused.has(record));
     const cited = emergency ? rawId(LETTERS.case, emergency) : null;
@@ -172,15 +172,20 @@ async function readTogether(me, network, records, purpose, cited, each) {
   let answer;
   let permitted;
   const served = new Set();
+  // One call registers many records, so each receipt is verified once. If the answer lacks one, its own request says why.
+  const proofs = new Map();
+  const prove = (transaction, sent = answer.receipts?.[transaction]) =>
+    (sent ? provenBy(fromBase64(sent), network, transaction) : proven(me, network, transaction));
+  const proofOf = (transaction) => proofs.get(transaction) ?? proofs.set(transaction, prove(transaction)).get(transaction);
   try {
     await findMember(me);
     const raw = records.map((record) => rawId(LETTERS.record, record));
     const { id, envelope } = await signedCall(me, network, 'access.request/2', { records: raw, purpose, case: cited, login: null });
-    answer = await (await ask(me, 'POST', '/v1/accesses?contents=true', { body: envelope })).json();
-    const decided = event(required(await proven(me, network, id)), 'access.decided');
+    answer = await (await ask(me, 'POST', '/v1/accesses?contents=true&receipts=true', { body: envelope })).json();
+    const decided = event(required(await proofOf(id)), 'access.decided');
     permitted = new Map(decided.permitted.map(({ access, record }) => [typedId(LETTERS.access, access), { access, record, purpose }]));
     for (const transaction of new Set(answer.reads.map((read) => read.served))) {
-      const done = event(required(await proven(me, network, transaction)), 'access.served/2');
+      const done = event(required(await proofOf(transaction)), 'access.served/2');
       for (const { access } of done.reads) served.add(typedId(LETTERS.access, access));
     }
   } catch (error) {
@@ -189,9 +194,6 @@ async function readTogether(me, network, records, purpose, cited, each) {
     return [];
   }
   const received = [];
-  // One call registers many records: its receipt is fetched once.
-  const proofs = new Map();
-  const proofOf = (transaction) => proofs.get(transaction) ?? proofs.set(transaction, proven(me, network, transaction)).get(transaction);
   await inParallel(answer.reads, async (read) => {
     try {
       const permit = permitted.get(read.access);

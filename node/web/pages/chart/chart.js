@@ -49,6 +49,8 @@ const refresh = ({ here }) => doing(() => here.show());
 
 /** @param {ListedRecord} listed */
 const isAllergy = ({ category }) => category === 'allergy';
+/** @param {ListedRecord} listed */
+const isUrgent = ({ category }) => URGENT.includes(category);
 
 /** @type {(records: ListedRecord[], others: ListedRecord[]) => ListedRecord[]} */
 function without(records, others) {
@@ -173,7 +175,8 @@ export class Chart {
       const readingFirst = allEnded([true, false].map((wanted) => this.#read(first.filter((each) => isAllergy(each) === wanted))));
       // A consent that counts reads must leave them to the first screen. With an own key, the node does not tell of one.
       const mustWait = !here.me.isByLogin || file.firstOverview.counts_reads;
-      const readingRest = mustWait ? readingFirst.then(() => this.#readRest(first, true)) : this.#readRest(first, false);
+      const readingRest = patient === here.me.did ? this.#readOwnRest(first, readingFirst)
+        : mustWait ? readingFirst.then(() => this.#readRest(first, true)) : this.#readRest(first, false);
       await allEnded([readingFirst, readingRest]);
       const { records, overview } = await readingRest;
       // The first list may be some seconds old, unless reads may be counted. Used up reads would shorten the second one.
@@ -221,9 +224,23 @@ export class Chart {
     const records = await this.#file.list('summary');
     const { overview } = this.#file;
     const rest = without(records, first);
-    const urgent = inOrder ? rest.filter(({ category }) => URGENT.includes(category)) : [];
+    const urgent = inOrder ? rest.filter(isUrgent) : [];
     await this.#read(urgent);
     await this.#read(without(rest, urgent));
+    return { records, overview };
+  }
+
+  /**
+   * The same for a patient's own chart. Nothing counts her reads, so the urgent records are only requested first.
+   * @param {ListedRecord[]} first
+   * @param {Promise<void>} readingFirst
+   */
+  async #readOwnRest(first, readingFirst) {
+    /** @type {ListedRecord[]} */
+    const records = await this.#file.list('summary');
+    const { overview } = this.#file;
+    await readingFirst;
+    await this.#read(without(records, first).sort((a, b) => Number(isUrgent(b)) - Number(isUrgent(a))));
     return { records, overview };
   }
 

@@ -93,6 +93,20 @@ async def test_one_request_brings_keys_and_contents_and_says_what_is_refused(
     assert (told.access, told.content_type, told.date) == (access, "text/plain", "2026-11-03")
 
 
+async def test_the_receipts_of_request_serving_and_registration_come_along_if_they_are_wanted(
+    ward: Ward, south: httpx.AsyncClient
+) -> None:
+    envelope, headers = ward.envelope(ward.result), {"content-type": "application/msgpack"}
+
+    answer = (await south.post("/v1/accesses?receipts=true", content=envelope, headers=headers)).json()
+
+    (read,) = answer["reads"]
+    named = (answer["transaction"], read["served"], read["registered"])
+    singly = {each: (await south.get(f"/v1/transactions/{each}/receipt")).content for each in named}
+    assert {each: b64decode(receipt) for each, receipt in answer["receipts"].items()} == singly
+    assert "receipts" not in (await ask(south, envelope)).json()
+
+
 async def test_the_same_request_again_gets_the_same_permit(ward: Ward, south: httpx.AsyncClient) -> None:
     envelope = ward.envelope(ward.result)
 
