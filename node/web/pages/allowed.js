@@ -18,7 +18,7 @@ import { accessLists } from './sharing/overview.js';
 import { partyPage } from './sharing/party.js';
 import { pastCards, pastRow } from './sharing/past.js';
 import { exclusionNote, openedNote } from './sharing/sentences.js';
-import { doing, h, icon, say, sure as twice } from './view.js';
+import { doing, h, icon, say, sure } from './view.js';
 
 const RESEARCH = 'HRESCH';
 
@@ -81,7 +81,7 @@ function noResearch(here, consents) {
     await here.show();
     say(words('guardian.researchDone'));
   });
-  return !isExcluded && h('div', { class: 'part' }, twice('no-research', words('guardian.research'),
+  return !isExcluded && h('div', { class: 'part' }, sure('no-research', words('guardian.research'),
     words('guardian.researchAsk', { who: here.names.patient(here.patient) }), words('guardian.researchSure'), block));
 }
 

@@ -216,6 +216,7 @@ export default {
   'hidden.fromStaff': 'Vor Personal verborgen, außer im Notfall',
   'hidden.always': 'Vor Personal verborgen, auch im Notfall',
   'hidden.from': 'Verborgen vor: {who}',
+  'hidden.alsoFrom': 'Auch verborgen vor: {who}',
   'hidden.fromFormer': '{who} hat jetzt keinen Zugang. Das gilt bei einer neuen Freigabe',
   'hidden.topic': 'Ein sensibles Thema',
   'hidden.records': 'Ein Brief oder Eintrag',

@@ -216,6 +216,7 @@ export default {
   'hidden.fromStaff': 'Hidden from staff, except in an emergency',
   'hidden.always': 'Hidden from staff, also in an emergency',
   'hidden.from': 'Hidden from: {who}',
+  'hidden.alsoFrom': 'Also hidden from: {who}',
   'hidden.fromFormer': '{who} has no access now. This applies if you share again',
   'hidden.topic': 'A sensitive topic',
   'hidden.records': 'A letter or entry',

@@ -172,11 +172,22 @@ def test_a_carer_ends_no_rule_that_he_cannot_see_and_his_page_closes_with_his_ri
     network.ask("patient", "delegate", "--to", "tom", "--scope", "read", "--scope", "consent", "--until", "9d", *as_una)
     network.ask("consent", "exclude", "--to", "tom", "--sensitivity", "HIV", *as_una)
     with browsing() as phone:
+        sign_in(phone, network.place("north").web, network, "una")
+        phone.press("nav a", "Sharing")
+        phone.see("#hidden", "first.txt")
+        assert phone.run("return document.querySelector('#cannot-read')") is None, "he is not blocked"
+        check(phone, REFUSED)
+        phone.press("#hidden a", "first.txt")
+        phone.see(".exclusion .companion", tom[-6:])
+        assert "does not apply" not in phone.see(".exclusion")
+        check(phone, REFUSED)
+
+    with browsing() as phone:
         sign_in(phone, network.place("north").web, network, "tom")
         phone.run("location.hash = '#acting'")
         phone.press(f"[data-patient='{una}'] .act-for")
         phone.press("#acts ~ * #readers")
-        phone.see("#hidden", "Something that you are not shown")
+        assert phone.see("#hidden", "Something that you are not shown").count("Something") == 1
         check(phone, REFUSED)
         phone.press("#hidden a")
         phone.see("main", "you cannot end it here")

@@ -50,7 +50,8 @@ const recipientOf = ({ names }, { recipient, ward }) => (recipient ? names.patie
  */
 function questionOf(here, till, row, { act, patient }) {
   const { product, gtin, serial, lot } = row.found;
-  const who = patient ? here.names.patient(patient) : recipientOf(here, row);
+  const did = patient ?? row.recipient;
+  const who = did ? here.names.patient(did) : row.ward ?? words('counter.anybody');
   const places = { who, pack: `${product?.name ?? gtin} (${serial ?? words('goods.ofLot', { lot })})` };
   const acts = { undo: () => till.undo(row), returned: () => till.takeBack(row), undoPart: () => till.undoPart(row, patient ?? '') };
   return question('pack', words(`counter.${act}Ask`, places), words(`counter.${act}Sure`), acts[act], () => till.askFirst(row));

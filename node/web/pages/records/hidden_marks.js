@@ -8,6 +8,7 @@ import { actorsOf, namedKinds } from '../names.js';
 import { describeRecord } from '../record_description.js';
 import { factList, iconBadge, linkRow, rowFace, rowList } from '../rows.js';
 import { AccessList } from '../sharing/access_list.js';
+import { unboundDelegates } from '../sharing/companions.js';
 import { hiddenBy } from '../sharing/hidden.js';
 import { nameOf } from '../sharing/recipients.js';
 import { unique } from '../summary/entries.js';
@@ -134,7 +135,7 @@ export class HiddenMarks {
     const isAlways = (isFromStaff ? forAll : things.flatMap(({ rules }) => rules)).some(({ emergency }) => emergency);
     const excluded = things.flatMap(({ rules }) => actorsOf(rules[0].provision));
     const readers = [
-      ...this.#access.readingDelegates.filter((did) => !excluded.includes(did)).map((did) => nameOf(here, did)),
+      ...unboundDelegates(this.#access, forAll).filter((did) => !excluded.includes(did)).map((did) => nameOf(here, did)),
       words('own.ownSystem', { hospital: here.names.hospital(known.get(record).custodian) }),
     ];
     const [hiddenToo, notHidden] = subject.isLetter ? this.#kindsIn(subject) : [];

@@ -23,6 +23,14 @@ const isAgainstEverybody = (provision) => !actorsOf(provision).length && isToRea
 /** @type {(rule: Rule) => boolean} */
 export const isCompanion = ({ provision }) => provision.practitioners.length > 0 && isSameProvision(provision, companion(provision, provision.practitioners));
 
+/** @type {(rule: Rule, main: Rule) => boolean} */
+export const accompanies = (rule, main) => isCompanion(rule) && isAgainstEverybody(main.provision)
+  && isSameProvision(rule.provision, companion(main.provision, rule.provision.practitioners));
+
+/** @type {(list: import('./access_list.js').AccessList, rules: Rule[]) => string[]} The delegates who still read what these hide. */
+export const unboundDelegates = (list, rules) => list.readingDelegates
+  .filter((did) => !list.restrictionsOf(did).some((rule) => rules.some((main) => accompanies(rule, main))));
+
 /** @type {(me: any, patient: string) => Promise<Rule[]>} */
 const exclusionsOf = async (me, patient) =>
   (await getAll(me, '/v1/consents', { patient }, 'consents', 'before')).filter((/** @type {Rule} */ each) => each.kind === 'exclusion' && isStanding(each));
@@ -76,9 +84,8 @@ export async function endExclusions({ me, network }, rules) {
   await end(rules);
   for (const patient of new Set(rules.filter(({ provision }) => isAgainstEverybody(provision)).map((rule) => rule.patient))) {
     const standing = await exclusionsOf(me, patient);
-    const needed = standing.map(({ provision }) => provision).filter(isAgainstEverybody);
     /** @type {(rule: Rule) => boolean} */
-    const isNeeded = ({ provision }) => needed.some((each) => isSameProvision(provision, companion(each, provision.practitioners)));
+    const isNeeded = (rule) => standing.some((main) => accompanies(rule, main));
     // An excluded delegate cannot compare them.
     if (!standing.some(({ withheld }) => withheld)) await end(standing.filter((each) => isCompanion(each) && !isNeeded(each)));
   }

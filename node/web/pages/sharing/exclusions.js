@@ -9,11 +9,11 @@ import { named, whose } from '../provisions.js';
 import { factList, smallPrint } from '../rows.js';
 import { h, say } from '../view.js';
 import { exclude } from './actions.js';
-import { endExclusions } from './companions.js';
+import { accompanies, endExclusions, unboundDelegates } from './companions.js';
 import { consequence } from './consequence.js';
 import { hiddenBy } from './hidden.js';
 import { kindOf, nameOf } from './recipients.js';
-import { originOf, ruleLines, untilOf } from './sentences.js';
+import { addressOf, originOf, ruleLines, untilOf } from './sentences.js';
 
 /**
  * @typedef {import('../../js/account.js').Rule} Rule
@@ -36,13 +36,15 @@ export function exclusionFacts(here, list, exclusion) {
   const isHiding = hiddenBy(exclusion).length > 0;
   const isForAll = !actorsOf(provision).length;
   const hiddenFrom = isForAll ? words('hidden.staff') : listed(named(here, provision));
+  const alsoFrom = list.exclusions.filter((rule) => accompanies(rule, exclusion))
+    .map((rule) => h('a', { class: 'companion', href: addressOf(rule.consent) }, listed(named(here, rule.provision))));
   return factList([
-    [words('about.hiddenFrom'), isHiding && [hiddenFrom, provision.records.length > 0 && smallPrint(words('hidden.repeats')), originOf(here, list, exclusion)]],
-    [words('about.blocked'), !isHiding && ruleLines(here, list, exclusion)],
+    [words('about.hiddenFrom'), isHiding && [hiddenFrom, alsoFrom, provision.records.length > 0 && smallPrint(words('hidden.repeats')), originOf(here, list, exclusion)]],
+    [words('about.blocked'), !isHiding && [ruleLines(here, list, exclusion), alsoFrom]],
     [words('about.until'), isHiding && untilOf(exclusion)],
     [words('about.limits'), isToRead(provision) && [
       words(emergency ? 'allowed.evenThen' : 'allowed.butThen'),
-      isForAll && list.readingDelegates.map((did) => words('hidden.notFrom', { who: nameOf(here, did) })),
+      isForAll && unboundDelegates(list, [exclusion]).map((did) => words('hidden.notFrom', { who: nameOf(here, did) })),
       smallPrint(words('others.ownSystems')),
     ]],
   ]);

@@ -7,6 +7,7 @@ import { iconBadge, linkRow, personBadge, rowList } from '../rows.js';
 import { omittedKinds } from '../scope.js';
 import { isSwitch, TOPICS } from '../topics.js';
 import { h, nothing } from '../view.js';
+import { accompanies } from './companions.js';
 import { isStopping } from './consents.js';
 import { delegateScope } from './delegates.js';
 import { exclusionTitle } from './exclusions.js';
@@ -40,7 +41,9 @@ export function accessLists(here, list, researchRow, things) {
   const hasRow = (exclusion) => isBlock(exclusion) && actorsOf(exclusion.provision).length > 0
     && actorsOf(exclusion.provision).every((actor) => others.includes(actor) && list.blocksOf(actor).includes(exclusion));
   const hidden = list.exclusions.filter((exclusion) => exclusion.withheld || hiddenBy(exclusion).length);
-  const blocks = list.exclusions.filter((exclusion) => !hidden.includes(exclusion) && !hasRow(exclusion));
+  // A companion is named on the page of the exclusion that it repeats.
+  const blocks = list.exclusions.filter((exclusion) => !hidden.includes(exclusion) && !hasRow(exclusion)
+    && !list.exclusions.some((main) => accompanies(exclusion, main)));
   /** @param {string} party */
   const row = (party) => partyRow(here, list, party);
   return [
@@ -201,11 +204,14 @@ function hiddenList(here, list, hidden, things) {
     const { consent, charts } = exclusion;
     const thing = things.find(({ rules }) => rules.includes(exclusion));
     if (thing && thing.rules[0] !== exclusion) return null;
+    if (exclusion.withheld) return exclusion === hidden.find(({ withheld }) => withheld) && withheldRow(here, exclusion);
     const isOwn = list.ownRules.includes(exclusion);
     const topic = isOwn && TOPICS.find((candidate) => isSwitch(exclusion, candidate));
     const notes = [
       thing ? thing.about : !isOwn && here.names.hospitals(list.hospitalsOf(charts)),
       !areAlike && hiddenFrom(here, list, exclusion),
+      ...list.exclusions.filter((rule) => accompanies(rule, exclusion) && actorsOf(rule.provision).some((did) => list.readingDelegates.includes(did)))
+        .map(({ provision }) => words('hidden.alsoFrom', { who: listed(named(here, provision)) })),
       ...decidedBy(here, [exclusion]),
     ];
     return linkRow({ href: topic ? `#private/${topic.name}` : addressOf(consent), 'data-exclusion': consent }, {
@@ -214,6 +220,9 @@ function hiddenList(here, list, hidden, things) {
   });
   return rowList(rows, { id: 'hidden', heading: words(areAlike ? 'hidden.fromStaff' : 'hidden.title') });
 }
+
+/** @type {(here: any, exclusion: Rule) => unknown} One row stands for all exclusions that a delegate cannot tell apart. */
+const withheldRow = (here, exclusion) => linkRow({ href: addressOf(exclusion.consent) }, { badge: iconBadge('hide', 'off'), title: exclusionTitle(here, exclusion) });
 
 /**
  * @param {any} here
