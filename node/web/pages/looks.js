@@ -186,9 +186,9 @@ export function staffMember(names, { member, actor, actor_name: name, actor_role
     return { name: names.hospital(name), about: hospital, initials: initials(names.hospital(name)) };
   }
   // A log has the DID of a practitioner who is on no staff list.
-  if (name?.startsWith('did:')) return { name: words(known ? 'who.role' : 'who.somebody', { role: known, hospital }), about: words('who.code', { end: name.slice(-6) }) };
-  if (name) return { name, about: known ? words('who.roleAt', { role: known, hospital }) : hospital };
-  return { name: words(known ? 'who.role' : 'who.somebody', { role: known, hospital }), about: words('who.code', { end: actor.slice(0, 6) }) };
+  if (name && !name.startsWith('did:')) return { name, about: known ? words('who.roleAt', { role: known, hospital }) : hospital };
+  const about = words('who.code', { end: name ? name.slice(-6) : actor.slice(0, 6) });
+  return { name: words(known ? 'who.role' : 'who.somebody', { role: known, hospital }), about, initials: initials(hospital) };
 }
 
 /** What a line of a hospital's own log says was done. `wording` is 'shown' for staff, who are not the patient. */

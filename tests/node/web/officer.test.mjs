@@ -232,7 +232,7 @@ test('a researcher who is on no staff list has her own hospital and no DID, and 
     member: 'North', actor_member: 'South', actor: 'masked', actor_name: 'did:key:z6MkQrpjkA', actor_role: 'researcher',
     source: 'caretrace-offices', action: 'read', what: 'part in research', outcome: 'ok',
   };
-  assert.deepEqual(staffMember(names, line), { name: 'A researcher at South Hospital', about: 'Code …QrpjkA' });
+  assert.deepEqual(staffMember(names, line), { name: 'A researcher at South Hospital', about: 'Code …QrpjkA', initials: 'SH' });
   assert.deepEqual([deedOf(line), deedOf(line, 'shown')], ['Opened, your part in research', 'Opened, the patient’s part in research']);
 });
 

@@ -114,7 +114,7 @@ function taskLine(here, feed, recall, task) {
     <li class="${task.kind} ${done ? 'done' : ''}">
       <div>${taskText(here, recall, task)}
         ${'entered_as' in recall ? html`<small>${words('goods.lot')} ${recall.lot}</small>` : omitted}
-        ${task.packs?.map((pack) => html`<small class="pack">${pack.serial} ${packWords(here, pack)}</small>`)}
+        ${task.packs?.map((pack) => html`<small class="pack">${pack.serial && `${words('goods.serial')} ${pack.serial} · `}${packWords(here, pack)}</small>`)}
         ${done ? html`<small class="by">${words(by === here.me.did ? 'recalls.doneByYou' : 'recalls.doneBy', { when: time(done), who })}</small>` : omitted}
       </div>
       <button class=${done ? 'plain' : ''} @click=${mark}>${words(done ? 'recalls.reopen' : 'recalls.markDone')}</button>
