@@ -39,9 +39,8 @@ PATIENTS_REQUESTS_MAX = 200
 """For one patient and day, so that nobody fills the disk. Her later requests run without a row."""
 
 _OFFICERS_LISTS = "patients complaints accounts person unusual cases reviews deliveries notes signatures requests"
-REPEATABLE = frozenset(
+_READS = frozenset(
     {
-        # They only read.
         *READS_BY_POST,
         *(f"POST /v1/officer/{name}" for name in _OFFICERS_LISTS.split()),
         *(f"POST /v1/{name}/verify" for name in ("ledger", "vault", "log")),
@@ -49,16 +48,20 @@ REPEATABLE = frozenset(
         *("POST /v1/consents/check", "POST /v1/consents/try", "POST /v1/label-rules", "POST /v1/checks"),
         *("POST /v1/audit/owners", "POST /v1/record-pairings", "POST /v1/products/recall-preview"),
         *("POST /candidates", "POST /joint-candidates", "POST /demographics", "POST /permits", "POST /staff"),
-        *("POST /fhir/AuditEvent/_search", "POST /v1/officer/breach"),
+        *("POST /fhir/AuditEvent/_search", "POST /v1/officer/breach", "POST /v1/patient-numbers/check"),
+    }
+)
+REPEATABLE = frozenset(
+    {
         # A transaction counts once by its id, and the others set a state.
         *("POST /v1/transactions", "POST /v1/sponsor", "POST /v1/ledger/prune", "POST /v1/counter/tasks"),
-        *("POST /v1/officer/tables", "POST /v1/patient-numbers", "POST /v1/patient-numbers/check"),
+        *("POST /v1/officer/tables", "POST /v1/patient-numbers"),
         # The access log knows an event that it has already.
         *("POST /v1/audit/events", "POST /v1/audit/messages", "POST /v1/audit/lines"),
         *("POST /received", "POST /emergencies", "POST /enrolment", "POST /gateway-report"),
     }
 )
-"""These need no row. Every other POST gets one, so a new route is safe without a change here."""
+"""These need no row. Every other POST that is no read gets one, so a new route is safe without a change here."""
 
 log = logging.getLogger("caretrace.http")
 
@@ -70,7 +73,7 @@ class _Response(msgspec.Struct, frozen=True, array_like=True):
 
 def needs_row(route: Route) -> bool:
     """Tell whether a repeat of a route's request could have a second effect."""
-    is_read = route.method == "GET" or route.reveals is DisclosureLevel.CONTENT
+    is_read = route.method == "GET" or route.reveals is DisclosureLevel.CONTENT or route.name in _READS
     return not (is_read or route.anybody or route.name in REPEATABLE)
 
 

@@ -333,6 +333,15 @@ async def test_only_the_person_sees_and_changes_their_address_until_it_is_forgot
     assert (await town.sent(), PIA.key in (tmp_path / "mail.db").read_bytes()) == ([], False)
 
 
+async def test_she_turns_the_messages_off(town: Town, tmp_path: Path) -> None:
+    await town.subscribe()
+    path = f"/v1/people/{encode_did(PIA.key)}/mail"
+
+    async with letting_people_in(services_of(town.node, town), tmp_path / "p") as people:
+        assert (await people.get(path, auth=By(PIA))).json()["confirmed"]["address"] == HERS
+        assert (await people.post(f"{path}/off", auth=By(PIA))).json()["confirmed"] is None
+
+
 async def test_a_dead_patient_gets_no_mail_until_the_death_is_corrected(town: Town) -> None:
     await town.subscribe()
     await town.node.mrn_index.link(PIA.key, ["urn:mrn|1"])
