@@ -1,10 +1,19 @@
 """Networks of real processes. Each file gets new ones, so that it does not matter which files ran before it."""
 
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 
 import pytest
 
+from tests.support.confirmations import PRESSED, not_pressed_by
 from tests.support.running_network import RunningNetwork, running_network
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Function) -> Generator[None, None, None]:
+    """Fail a test that no longer presses the confirmations for which it is listed."""
+    PRESSED.clear()
+    yield
+    assert not_pressed_by(item.originalname) == []
 
 
 @pytest.fixture(scope="module")

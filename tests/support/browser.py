@@ -12,6 +12,7 @@ from typing import Any
 
 import httpx
 
+from tests.support.confirmations import PRESS_AGAIN, PRESSED
 from tests.support.patience import PATIENCE_S
 from tests.support.required_programs import require_program
 
@@ -156,11 +157,16 @@ class Browser:
         """Press the first such element that is shown, as a finger or mouse would.
 
         A button that asks a question always gets a double click, whose second half lands on "Yes" and must not count.
+        A button that confirms is always pressed twice.
         """
 
         def click(element: str) -> None:
             asks = self.run(_CLICK_LATER + "return arguments[1].matches('.sure > button')", 2000, {_ELEMENT: element})
+            confirming = self.run(PRESS_AGAIN, {_ELEMENT: element})
             self._ask(f"/element/{element}/click")
+            if confirming:
+                assert not self.run("return window.confirmsTwice"), f"a second press of {selector} counts too"
+                PRESSED.append(confirming)
             if asks or is_double:
                 second = self.run(_CLICK_LATER + _UNDER_POINTER, 150)
                 self._ask(f"/element/{second[_ELEMENT]}/click")

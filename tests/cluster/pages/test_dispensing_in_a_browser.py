@@ -251,6 +251,9 @@ def receive_and_give_out_goods_by_lot(pc: Browser, network: RunningNetwork, fold
     pc.see("#verdict", "back in stock")
     assert "LOT!" not in pc.run("return document.body.innerHTML + JSON.stringify(sessionStorage)")
     until(lambda: [screws_at(network, member) for member in ("north", "south")] == [5, 4])
+    pc.press("#packs .returned")
+    pc.press("#pack-sure", "returned")
+    pc.see("#verdict", "Keep it apart from your stock")
 
 
 def screws_at(network: RunningNetwork, member: str) -> int:
