@@ -147,7 +147,7 @@ PARTS = {
 BELONGS_TO = {"Binary": ("securityContext.reference",)}
 # A prescription is as sensitive as the medicine that it names, and a record as sensitive as its stay.
 _MEDICINE = "medicationReference.reference"
-_STAYS = ("encounter", "context", "context.encounter")
+_STAYS = ("encounter", "context", "context.encounter", "item.encounter")
 FOLLOWS = (_MEDICINE, *(f"{each}.reference" for each in _STAYS))
 RESULTS = frozenset({"DiagnosticReport", "Observation"})
 # The levels of confidentiality below restricted and very restricted.

@@ -58,6 +58,7 @@ class IngestRecordLookup:
         self._state = fact_store.ledger.state
         self._planned = DeduplicationIndex()
         self._documents: dict[str, VersionedRecord | None] = {}
+        self._labels_by_tags: dict[tuple[bytes, ...], set[str]] = {(): set()}
 
     def document(self, record: str) -> VersionedRecord | None:
         """Return a record; None if this member has no facts of it, or the ledger has refused it."""
@@ -116,7 +117,7 @@ class IngestRecordLookup:
         named = self._listed((*identifier_lookup_keys(facts), *more))
         return named if is_unchanged(named, facts) else self.near(facts, *more)
 
-    def near_paired(self, facts: DeduplicationKeys, *more: Key) -> list[VersionedRecord]:
+    def near_paired(self, facts: DeduplicationKeys, *more: Key, by_code: bool) -> list[VersionedRecord]:
         """Like ``near_delivery``, without mere lookalikes. ``more`` lists those that the pairing has found."""
         named = self._listed((*identifier_lookup_keys(facts), *more))
         if is_unchanged(named, facts):
@@ -124,7 +125,7 @@ class IngestRecordLookup:
         records = {each.record for each in named}
         return [
             each
-            for each in self.near(facts, *more)
+            for each in self._listed((*duplicate_lookup_keys(facts, by_code=by_code), *more))
             if each.record in records or not matches_without_code_or_date(each, facts)
         ]
 
@@ -164,10 +165,11 @@ class IngestRecordLookup:
     def topics_of_version(self, version: bytes, entry: RecordEntry) -> set[str]:
         """Return the labels with which a version was registered, and the category ``genetics``."""
         topics = {GENETICS} & {*load_record_classification(self._state, version, entry).categories}
-        if entry.tags:
-            topics |= {label.code for label in decode_label_tags(entry.tags, self._label_key).values()}
-            topics |= {HIDDEN_LABEL} if has_unreadable_labels(entry.tags, self._label_key) else set()
-        return topics
+        if entry.tags not in self._labels_by_tags:
+            labels = {label.code for label in decode_label_tags(entry.tags, self._label_key).values()}
+            labels |= {HIDDEN_LABEL} if has_unreadable_labels(entry.tags, self._label_key) else set()
+            self._labels_by_tags[entry.tags] = labels
+        return topics | self._labels_by_tags[entry.tags]
 
     def was_genetic(self, record: str) -> bool:
         """Tell whether a registered version of a record has the category ``genetics``."""

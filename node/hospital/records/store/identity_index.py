@@ -13,6 +13,9 @@ The *origin* has a random number from the database's notes, the machine's byte o
 leave the notes out, and a repair or an adoption removes this one. An index with another origin, or with a missing or
 damaged page, is built again from the facts.
 
+What an open index adds to the pages stays in its memory. So it only searches the pages that it has read, and after many
+searches it merges them, so that each key takes one search.
+
 Example: a patient has 600 versions on two pages, and 5 newer ones. For a new result, the node opens the facts of those
 5, looks up the hashes of the result's keys in both pages, and opens only the versions that it finds there.
 """
@@ -25,6 +28,7 @@ from collections.abc import Callable, Iterator
 from hashlib import blake2b
 from itertools import count, takewhile
 from threading import Lock, RLock
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -138,12 +142,15 @@ class _Head(msgspec.Struct, frozen=True, kw_only=True):
     has_old_records: bool
 
 
-class _Page:
+class _Page(NamedTuple):
     """Ids of versions, and sorted integers that each have the hash of a key and the place of a version."""
 
-    def __init__(self, ids: bytes, numbers: "array[int]") -> None:
-        self.ids = ids
-        self.numbers = numbers
+    ids: bytes
+    numbers: "array[int]"
+
+    @property
+    def size(self) -> int:
+        return len(self.ids) // _ID_BYTES
 
     def places(self, hashed: int) -> list[int]:
         first = end = bisect_left(self.numbers, hashed)
@@ -153,6 +160,29 @@ class _Page:
 
     def version(self, place: int) -> bytes:
         return self.ids[place * _ID_BYTES : (place + 1) * _ID_BYTES]
+
+
+def _merged(pages: list[_Page]) -> list[_Page]:
+    """Return the same versions in as few pages as the bits of a place allow."""
+    groups = [list[_Page]()]
+    for page in pages:
+        if sum(each.size for each in groups[-1]) + page.size > 1 << _PLACE_BITS:
+            groups.append([])
+        groups[-1].append(page)
+
+    def merge(group: list[_Page]) -> _Page:
+        numbers = sorted(each + start for start, page in _with_starts(group) for each in page.numbers)
+        return _Page(b"".join(page.ids for page in group), array("Q", numbers))
+
+    return [group[0] if len(group) == 1 else merge(group) for group in groups]
+
+
+def _with_starts(pages: list[_Page]) -> Iterator[tuple[int, _Page]]:
+    """Yield each page with the number of versions before it."""
+    start = 0
+    for page in pages:
+        yield start, page
+        start += page.size
 
 
 _decode_head = msgspec.msgpack.Decoder(_Head).decode
@@ -189,6 +219,7 @@ class StoredDeduplicationIndex(DeduplicationIndex):
         self._origin = ""
         self._head: _Head | None = None
         self._pages: list[_Page] = []
+        self._read_pages: list[_Page] = []
         self._unsaved: dict[bytes, None] = {}
         self._searched = set[Key]()
         self._is_dropped = False
@@ -219,7 +250,7 @@ class StoredDeduplicationIndex(DeduplicationIndex):
                 raise ValueError(f"page {number} belongs to another index")
             pages.append(_Page(ids, array("Q", numbers)))
         self._head = head
-        self._pages = pages
+        self._pages = self._read_pages = pages
         self._unsaved = dict.fromkeys(head.changed)
 
     @property
@@ -236,12 +267,13 @@ class StoredDeduplicationIndex(DeduplicationIndex):
     def records(self, key: Key) -> list[str]:
         """Return the records under a key, in the order in which they got it."""
         # Versions that get a key later are in memory anyway.
-        if self._pages and key not in self._searched:
+        if self._read_pages and key not in self._searched:
             hashed = _hashed(key)
-            for number, page in enumerate(self._pages):
+            for start, page in _with_starts(self._read_pages):
                 for place in page.places(hashed):
-                    self._load(page.version(place), number * PAGE_VERSIONS + place)
+                    self._load(page.version(place), start + place)
             if len(self._searched) >= _SEARCHED_MAX:
+                self._read_pages = _merged(self._read_pages)
                 self._searched.clear()
             self._searched.add(key)
         return super().records(key)
@@ -253,9 +285,9 @@ class StoredDeduplicationIndex(DeduplicationIndex):
 
     def all_records(self) -> list[str]:
         """Return all records, the oldest first. This loads all facts."""
-        for number, page in enumerate(self._pages):
-            for place in range(len(page.ids) // _ID_BYTES):
-                self._load(page.version(place), number * PAGE_VERSIONS + place)
+        for start, page in _with_starts(self._read_pages):
+            for place in range(page.size):
+                self._load(page.version(place), start + place)
         with self._adding:
             return sorted(self._versions, key=lambda record: self._by_key["record", record][record])
 

@@ -12,6 +12,7 @@ import pytest
 from caretrace.keys.did import parse_did
 from caretrace.protocol.codec import parse_typed_id
 from caretrace.protocol.record import RequestErasure
+from node.hospital.records.ingest import planner
 from node.hospital.records.ingest.service import IngestService
 from node.hospital.records.store import identity_index, record_identity
 from node.hospital.vault.vault import Vault
@@ -233,6 +234,53 @@ async def test_the_work_for_an_entry_does_not_grow_with_the_file(play: Play, mon
         assert {row["answer"] for row in (await play.type(*command))["records"]} == {answer}
 
     assert calls["compared"] < 10 * len(pulses)
+
+
+def claim(number: int, **more: Any) -> Json:
+    """A claim has no clinical time, so it resembles all others of its type."""
+    said = {"type": {"text": "institutional"}, "created": f"{1800 + number}-01-01"}
+    return {"resourceType": "Claim", "id": f"c{number}", "status": "active"} | said | more
+
+
+async def imported(play: Play, *resources: Json, who: str = "ada", exit_code: int = 0) -> list[Json]:
+    command = ("record", "import", written(play, *resources), "--patient", play.patient({"patient": who}))
+    return list((await play.type(*command, exit_code=exit_code))["records"])
+
+
+async def test_an_undated_entry_meets_no_more_records_in_a_longer_file(
+    play: Play, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    decide = planner.decide_record_identity
+    met = []
+    monkeypatch.setattr(
+        planner, "decide_record_identity", lambda known, *rest: met.append(len(known)) or decide(known, *rest)
+    )
+    most = []
+    for who, (labelled, plain, *numbers) in {"ada": range(12), "bob": range(20, 142)}.items():
+        await imported(play, claim(labelled, **HIV), claim(plain), who=who)
+        met.clear()
+        rows = await imported(play, *map(claim, numbers), who=who)
+        assert [(each["answer"], labels(play, each)) for each in rows] == [("different", 1)] * len(numbers)
+        most.append(max(met))
+
+    assert most == [2, 2]
+
+
+async def test_an_undated_entry_of_a_file_does_not_bring_back_an_erased_lookalike(play: Play) -> None:
+    erased, _ = await imported(play, claim(1), claim(2))
+    erasure = RequestErasure(parse_typed_id("r", erased["record"]))
+    assert play.chain.do("record.request_erasure", erasure, [play.patients["ada"]]).code == "ok"
+
+    _, changed = await imported(play, claim(1), claim(3), exit_code=1)
+
+    assert (changed["answer"], changed["candidates"]) == ("ask", [erased["record"]])
+
+
+async def test_a_claim_gets_the_labels_of_the_stay_that_it_bills(play: Play) -> None:
+    stay = {"resourceType": "Encounter", "id": "stay"} | HIV
+    billed = claim(1, item=[{"encounter": [{"reference": "Encounter/stay"}]}])
+
+    assert [labels(play, each) for each in await imported(play, stay, billed, claim(2))] == [1, 1, 0]
 
 
 @pytest.mark.parametrize("odd", [None, 7, "text", [], [None, [1]], {"coding": 3, "reference": [], "start": {}}])
