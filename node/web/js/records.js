@@ -104,10 +104,10 @@ export async function readRecords(me, network, records, purpose, emergency, each
     await readByLogin(me, records, each);
     return;
   }
+  const { protocol, in_outage: isInOutage } = await statusToSign(me, emergency);
   for (const some of groupsOf(records, CHECKED_MAX)) {
     // Many refusals would block permitted reads, so the ledger is asked only for what it permits.
-    const [{ protocol, in_outage: isInOutage }, refused] =
-      await Promise.all([statusToSign(me, emergency), refusalsOf(me, some, purpose, emergency)]);
+    const refused = await refusalsOf(me, some, purpose, emergency);
     for (const [record, trouble] of refused) each(record, null, trouble);
     const permitted = some.filter(({ record }) => !refused.has(record));
     const cited = emergency ? rawId(LETTERS.case, emergency) : null;
