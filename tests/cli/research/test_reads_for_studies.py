@@ -1,6 +1,7 @@
 """``record get --study`` gives a record without names, under every protocol version."""
 
 import json
+import re
 
 import pytest
 import trio
@@ -44,8 +45,10 @@ class Reading(Studies):
         return self.do(f"record get {record or self.record} --study {self.study} --out {self.out}", exit_code=exit_code)
 
     def is_view(self):
-        text = self.out.read_text()
-        return VIEW.items() <= json.loads(text).items() and not any(each in text for each in IDENTIFIERS)
+        view = json.loads(self.out.read_text())
+        # Its id is a digest, whose digits may happen to be her year of birth.
+        text = json.dumps(view | {"id": re.sub(r"^x[0-9a-f]{16}$", "", view.get("id", ""))})
+        return VIEW.items() <= view.items() and not any(each in text for each in IDENTIFIERS)
 
     def letter(self):
         place = ("--patient", encode_did(self.hedda.key), "--node", "north")
