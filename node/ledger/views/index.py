@@ -402,21 +402,18 @@ class LedgerIndex:
         ledger = self._ledger
         work = 0
         for height in heights:
-            members = set[str | None]()
-            people = set[bytes]()
             block = ledger.block(height)
-            for outcome, envelope in zip(block.outcomes, block.envelopes, strict=True):
-                for event in _decode_outcome(outcome).events:
-                    keys.update(_keys_of_event(ledger, event))
-                    if isinstance(event, _ResearchChange):
-                        keys.add(_RESEARCH + height_key(height) + event.patient)
-                    elif isinstance(event, PractitionerEnrolled):
-                        time = ledger.header(height).time_ms.to_bytes(_TIME_BYTES, "big")
-                        keys.add(_ENROLMENTS + event.practitioner + time + event.role.encode())
-                    _add_parties(ledger.state, event, members, people)
-                members.add(_decode_body(_decode_envelope(envelope).body).payer)
-            members.update(person.member for did in people if (person := PEOPLE.get(ledger.state, did)))
-            keys.update(_member_prefix(_BLOCKS, name) + height_key(height) for name in members if name)
+            events = [event for outcome in block.outcomes for event in _decode_outcome(outcome).events]
+            for event in events:
+                keys.update(_keys_of_event(ledger, event))
+                if isinstance(event, _ResearchChange):
+                    keys.add(_RESEARCH + height_key(height) + event.patient)
+                elif isinstance(event, PractitionerEnrolled):
+                    time = block.header.time_ms.to_bytes(_TIME_BYTES, "big")
+                    keys.add(_ENROLMENTS + event.practitioner + time + event.role.encode())
+            payers = {_decode_body(_decode_envelope(envelope).body).payer for envelope in block.envelopes}
+            members = payers | _members_in(ledger.state, events)
+            keys.update(_member_prefix(_BLOCKS, name) + height_key(height) for name in members)
             if (work := work + 1 + len(block.outcomes)) >= WORK_PER_TURN:
                 return height
         return heights[-1]
@@ -481,17 +478,19 @@ def _keys_of_consent(state: StateReader, consent: bytes, entry: ConsentEntry | N
     return terms + _grantee_keys(entry.patient, entry.provision.practitioners)
 
 
-def _add_parties(state: StateReader, event: Event, members: set[str | None], people: set[bytes]) -> None:
-    """Add the members that an event's entries in the audit trail may name, and the people whose hospitals they may."""
-    for field in ("member", "custodian", "patient", *event.actors):
-        party = getattr(event, field, None)
-        if isinstance(party, bytes):
-            people.add(party)
-        else:
-            members.add(party)
+def _members_in(state: StateReader, events: Sequence[Event]) -> set[str]:
+    """Return the members that the events' entries in the audit trail may name. Each person is looked up once."""
+    parties = {
+        getattr(event, field, None) for event in events for field in ("member", "custodian", "patient", *event.actors)
+    }
+    members = {party for party in parties if isinstance(party, str)}
+    people = (PEOPLE.get(state, party) for party in parties if isinstance(party, bytes))
+    members.update(person.member for person in people if person)
     # One lookup for all records of a patient. Only a refused record may be somebody else's.
-    if patient := getattr(event, "patient", None):
+    for patient in filter(None, {getattr(event, "patient", None) for event in events}):
         members.update(CUSTODIANS.get(state, patient))
-    for refused in (event,) if isinstance(event, AccessDenied) else getattr(event, "refused", ()):
-        if entry := RECORDS.get(state, refused.record):
-            members.add(entry.custodian)
+    for event in events:
+        for refused in (event,) if isinstance(event, AccessDenied) else getattr(event, "refused", ()):
+            if entry := RECORDS.get(state, refused.record):
+                members.add(entry.custodian)
+    return members - {""}
