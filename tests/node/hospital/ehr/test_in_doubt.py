@@ -138,6 +138,14 @@ async def test_a_code_that_is_mapped_to_a_topic_labels_stored_and_new_records(no
     assert await south.see("901", DIAGNOSIS) == found
 
 
+async def readable_texts(site, patient):
+    await site.region.settle()
+    gateway = await site.gateway()
+    versions = map(IdKind.RECORD.id, iter_chart_versions(site.region.chain.kept.state, patient.key))
+    answers = [await gateway.send("ito", "GET", f"/Binary/{each}") for each in versions]
+    return [each.text for each in answers if each.is_success]
+
+
 @in_region
 async def test_a_very_restricted_summary_does_not_withhold_the_texts_of_the_next_one(north, south):
     ada = await admit(north, south)
@@ -148,12 +156,25 @@ async def test_a_very_restricted_summary_does_not_withhold_the_texts_of_the_next
         await IngestService(north.node.ingest_components).ingest([IngestEntry(item, IMPORT, converts=True)])
         await convert_stored(north)
 
-    await north.region.settle()
-    gateway = await south.gateway()
-    versions = map(IdKind.RECORD.id, iter_chart_versions(north.region.chain.kept.state, ada.key))
-    answers = [await gateway.send("ito", "GET", f"/Binary/{each}") for each in versions]
-    texts = [each.text for each in answers if each.is_success]
+    texts = await readable_texts(south, ada)
+
     assert [sum(words in each for each in texts) for words in ("shelter", "Walks daily")] == [0, 2]
+
+
+@in_region
+async def test_a_very_restricted_letter_does_not_withhold_the_next_one_of_its_type(north, south):
+    ada = await admit(north, south, mllp_store=("MDM",), mllp="127.0.0.1:1")
+    for number, (code, text) in enumerate((("V", "Lives in a shelter"), ("", "Walks daily"))):
+        header = f"MSH|^~\\&|HIS|north|CT|north|20261201120000||MDM^T02|{number}|P|2.5"
+        letter = f"TXA|1|PN|TX|2026110{number + 1}||||||||E{number}|||||AU|{code}\rOBX|1|TX|||{text}||||||F"
+        message = f"{header}\r{north.pid('101')}\r{letter}"
+        assert b"MSA|AA" in await north.node.ehr.admissions.handle_message(message.encode())
+        await north.region.settle()
+        await north.node.conversions.step()
+
+    texts = await readable_texts(south, ada)
+
+    assert [sum(words in each for each in texts) for words in ("shelter", "Walks daily")] == [0, 1]
 
 
 async def send_result(north, confidentiality="", code="LAB473"):
