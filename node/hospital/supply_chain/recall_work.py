@@ -82,10 +82,6 @@ class RecallTaskList:
         self._implants = implants
         self._finished: dict[tuple[str, str], tuple[object, _LotWork]] = {}
 
-    def listed(self) -> list[RecallNotice]:
-        """Return the recalls, the most serious class first."""
-        return self.overview().recalls
-
     def overview(self) -> RecallOverview:
         """Return the recalls by lot, and those that were entered here."""
         recalls, is_complete = self._finder.all()

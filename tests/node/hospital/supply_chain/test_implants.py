@@ -202,7 +202,7 @@ def test_a_device_whose_serial_number_is_unknown_is_possibly_among_the_recalled_
         ] * 2
     here = as_json(west.inventory.of_lot(lot_id(GTIN, LOT)))["here"]
     assert (here["held"], here["patients"], here["possibly"]) == (10, [encode_did(PIA.key)], [encode_did(PIA.key)])
-    assert [recall["patients"] for recall in as_json(south.recall_work.listed())] == [[encode_did(PIA.key)]]
+    assert [recall["patients"] for recall in as_json(south.recall_work.overview().recalls)] == [[encode_did(PIA.key)]]
 
 
 def test_a_removed_device_leaves_the_list_of_a_hospital_that_follows_again(hospitals: Hospitals) -> None:

@@ -30,7 +30,7 @@ LISTS: dict[str, Callable[[SupplyChainComponents], object]] = {
     "stock": lambda house: house.inventory.held().lots,
     "arrivals": lambda house: house.arrivals.listed().shipments,
     "shipments in transit": lambda house: house.inventory.shipments(in_transit=True),
-    "recalls": lambda house: house.recall_work.listed(),
+    "recalls": lambda house: house.recall_work.overview().recalls,
     "recalled implants": lambda house: house.implants.listed(recalled=True),
     "a patient's implants": lambda house: house.implants.listed(PIA.key),
     "a lot's patients": lambda house: house.inventory.of_lot(lot_id(GTIN, LOT)).here.patients,
@@ -150,7 +150,9 @@ def test_a_series_that_its_maker_moves_into_a_recalled_lot_is_listed(traders: Tr
 
     traders.run(story)
 
-    assert sorted(serial for each in traders.houses["south"].recall_work.listed() for serial in each.shelf) == [
+    assert sorted(
+        serial for each in traders.houses["south"].recall_work.overview().recalls for serial in each.shelf
+    ) == [
         "2",
         "6",
     ]
@@ -230,7 +232,7 @@ def finish_recall(traders: Traders, lot: str, dispensed: int) -> None:
         await traders.houses["north"].dispensing.recall(GTIN, lot, [], 2)
 
     traders.run(story)
-    for task in (task for recall in south.recall_work.listed() for task in recall.tasks):
+    for task in (task for recall in south.recall_work.overview().recalls for task in recall.tasks):
         south.stock_store.recalls.mark_task_done(bytes.fromhex(task.task), b"", 1)
 
 
@@ -238,7 +240,7 @@ def test_a_finished_recall_costs_no_more_with_ten_times_the_packs(traders: Trade
     south = traders.houses["south"]
 
     def count_reads(other_lot: str) -> int:
-        shown = south.recall_work.listed()
+        shown = south.recall_work.overview().recalls
         traders.run(lambda: traders.commission([other_lot], other_lot))
         traders.run(lambda: traders.deliver("north", "south", packs([other_lot]), []))
         list(LedgerIndex(traders.chain.kept).update())
@@ -246,7 +248,7 @@ def test_a_finished_recall_costs_no_more_with_ten_times_the_packs(traders: Trade
             state_reads(traders.chain.kept) as keys,
             patch.object(south.stock_store._file, "rows", wraps=south.stock_store._file.rows) as queries,
         ):
-            assert south.recall_work.listed() == shown
+            assert south.recall_work.overview().recalls == shown
         return len(keys) + queries.call_count
 
     reads = []
@@ -263,7 +265,7 @@ def test_a_finished_recall_shows_each_change(traders: Traders, change: str) -> N
     south = traders.houses["south"]
     held, given = packs(["A0", "A1"])
     store = south.stock_store
-    before = south.recall_work.listed()
+    before = south.recall_work.overview().recalls
     unit = south.stock.unit(held)
     (handover,) = store.dispensings.handovers(south.stock.unit(given))
     offline = replace(handover, serial="A0", number=unit.number, recipient=QUINN.key, tx_id=None)
@@ -287,6 +289,6 @@ def test_a_finished_recall_shows_each_change(traders: Traders, change: str) -> N
     else:
         traders.run(on_ledger[change])
 
-    after = south.recall_work.listed()
+    after = south.recall_work.overview().recalls
     south.recall_work._finished.clear()
-    assert before != after == south.recall_work.listed()
+    assert before != after == south.recall_work.overview().recalls

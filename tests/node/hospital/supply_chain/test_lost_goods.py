@@ -128,9 +128,9 @@ def test_a_restored_hospital_regains_its_arrivals_and_counts_the_patients_that_i
     traders.run(carry_on)
 
     (report,) = north.inventory.of_lot(lot_id(GTIN, LOT)).holders
-    assert (report.held, report.dispensed, west.recall_work.listed()[0].unnamed) == (2, 2, 1)
+    assert (report.held, report.dispensed, west.recall_work.overview().recalls[0].unnamed) == (2, 2, 1)
     trio.run(record_or_submit, Dispense(gtin=GTIN, serial="1", patient=encode_did(pia), past=True), west)
-    assert not west.recall_work.listed()[0].unnamed
+    assert not west.recall_work.overview().recalls[0].unnamed
 
 
 def test_a_block_without_goods_causes_no_search_for_lost_arrivals(traders: Traders) -> None:

@@ -175,7 +175,7 @@ def test_a_past_implant_that_the_ledger_refuses_is_recorded_and_leaves_the_shelf
 
     assert act(traders, goods.Implant, serial="1", patient=DIDS[0], past=True) == []
 
-    (notice,) = traders.houses["west"].recall_work.listed()
+    (notice,) = traders.houses["west"].recall_work.overview().recalls
     assert (notice.patients, notice.shelf) == (DIDS[:1], ["2"])
 
 
@@ -269,7 +269,7 @@ def test_an_older_stock_store_is_migrated_and_its_restore_undoes_no_correction(t
             book.execute("INSERT INTO parts VALUES (?, 2, ?)", (entries[0].series, PATIENTS[2].key))
             book.execute("INSERT INTO lot_implants VALUES (?, ?, ?, 'west', 1)", (PATIENTS[3].key, GTIN, LOT))
         traders.come_back("west")
-        return {*traders.houses["west"].recall_work.listed()[0].patients}
+        return {*traders.houses["west"].recall_work.overview().recalls[0].patients}
 
     assert start_with_old_rows() == {*DIDS[:4]}
     assert traders.houses["west"].recipients.of_unit(entries[1].unit).salt == entries[1].salt
