@@ -73,6 +73,7 @@ function newsIn(contents, newest) {
 function foremost(all) {
   const pinned = new Set([
     ...all.filter(({ lines }) => lines[0].mark === 'danger'), all.find(({ lines }) => lines[0].mark === 'abnormal'), all.find(({ id }) => id === 'notes'),
+    all.find(({ id, lines }) => id === 'notes' && lines[0].when), // A file without a date must not push a letter out.
   ].filter(Boolean));
   const shown = [...new Set([...pinned, ...all])].slice(0, Math.max(ROWS_MAX, pinned.size));
   return all.filter((each) => shown.includes(each));
