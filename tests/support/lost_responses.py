@@ -80,7 +80,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--repeated", type=Path, required=True, metavar="FILE", help="list the repeated routes there")
 
 
-@pytest.fixture(scope="session", autouse=True)
+@pytest.fixture(scope="module", autouse=True)
 def _losing_responses(pytestconfig: pytest.Config) -> Iterator[None]:
     with (
         patch.object(AccessControlMiddleware, "__call__", _deliver_twice),
