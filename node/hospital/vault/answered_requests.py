@@ -6,6 +6,7 @@
 import msgspec
 
 from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.store import deferred_fsync
 from node.hospital.vault.table_rules import Drop, Erase, ForgottenPatient, Key
 from node.hospital.vault.tables import Table
 
@@ -60,9 +61,13 @@ class AnsweredRequestStore:
         return None
 
     def finish(self, name: bytes, response: bytes | None) -> None:
-        """Add the response to a request's row. None says that the request had no effect, and removes the row."""
+        """Add the response to a request's row. None says that the request had no effect, and removes the row.
+
+        This waits neither for the disk nor for the journal. If it is lost, the row still refuses a repeat.
+        """
         begun = self._rows.get(name)
-        if begun and response:
-            self._rows.put(name, AnsweredRequest(begun.time_ms, response))
-        elif begun:
-            self._rows.remove(name)
+        with deferred_fsync():
+            if begun and response:
+                self._rows.put(name, AnsweredRequest(begun.time_ms, response))
+            elif begun:
+                self._rows.remove(name)
