@@ -10,6 +10,7 @@ The structs are a stored format (docs/spec/journal.md). A ``name`` is ``ROOT/PAT
 import os
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
 from threading import local
@@ -84,6 +85,7 @@ class _Thread(local):
 
 RECORDERS: list[Recorder] = []
 _thread = _Thread()
+_is_feeding = ContextVar("is_feeding", default=False)
 
 
 def _find(path: Path) -> tuple[Recorder, str] | None:
@@ -127,6 +129,21 @@ def recording_file(path: Path, open_content: Callable[[], IO[bytes]], *, sync: b
                 rest = partial(FileChunk, offset=last, data=content.read(), is_last=True)
             stack.enter_context(recording(path, rest, sync=sync))
         yield
+
+
+@contextmanager
+def feeding() -> Iterator[None]:
+    """Say that the next write follows as soon as this one is acknowledged. The journal keeps its next file for that."""
+    token = _is_feeding.set(True)
+    try:
+        yield
+    finally:
+        _is_feeding.reset(token)
+
+
+def is_feeding() -> bool:
+    """Tell whether this task, or the one that has started this thread, is within ``feeding``."""
+    return _is_feeding.get()
 
 
 def append_durably(path: Path, file: IO[bytes], data: bytes) -> None:

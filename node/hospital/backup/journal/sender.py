@@ -3,6 +3,10 @@
 The journal falls behind when a file cannot be sent, or a writer has waited for ``WAIT_S``. Writers then wait only
 until the members have the mark, at most ``MARK_S``. It has caught up when a file with all waiting entries was sent
 quickly. Each fall costs a wait and a tombstone, so a destination that fails again and again stays behind for longer.
+
+One file is under way at a time. A feed writes again as soon as it has its acknowledgement. If other entries left just
+before that, each of its messages would wait for their file and then for its own. So after a file with an entry of a
+feed, the next one waits for the feed, at most as long as that file took.
 """
 
 import logging
@@ -34,6 +38,7 @@ WAIT_S = 2.0
 MARK_S = 1.0
 QUICK_S = 0.5
 RETRY_S = 1.0
+FEED_WAIT_S_MAX = 0.05
 _BEHIND_S_MAX = 600.0
 _CALM_S = 3600.0
 OLD_COPY = "the backups have newer writes than this home, so it is an old copy"
@@ -58,6 +63,7 @@ class Sender:
         self._changed = Condition()
         self._synced = state.last
         self._sent = state.sent
+        self._last_of_feed = 0
         self._is_checked = False
         self._is_stopped = False
         self._fell_at = float("-inf")
@@ -77,10 +83,12 @@ class Sender:
         """How long writers have not waited, since the destination has failed them."""
         return monotonic() - self._fell_at if self.problem else 0
 
-    def send_up_to(self, number: int) -> None:
+    def send_up_to(self, number: int, *, is_of_feed: bool) -> None:
         """Have entries sent that the spool has synced. After a power failure, the others' numbers are used again."""
         with self._changed:
             self._synced = number
+            if is_of_feed:
+                self._last_of_feed = number
             self._changed.notify_all()
 
     def wait_for(self, number: int) -> None:
@@ -141,6 +149,7 @@ class Sender:
             self._spool.save_flags(has_backup=self.has_backup, is_old_copy=True)
             return
         with self._changed:
+            has_feed = self._sent < self._last_of_feed
             self._sent += count
             now = monotonic()
             is_quick = now - started < QUICK_S
@@ -149,6 +158,12 @@ class Sender:
                 self.problem = ""
             self._changed.notify_all()
         self._spool.remove_sent(self._sent)
+        if has_feed and self._sent == synced and not self.is_behind:
+            self._wait_for_feed(min(now - started, FEED_WAIT_S_MAX))
+
+    def _wait_for_feed(self, timeout_s: float) -> None:
+        with self._changed:
+            self._changed.wait_for(lambda: self._last_of_feed > self._sent or self._is_stopped, timeout_s)
 
     def _check_folder(self) -> None:
         if not self._is_checked:

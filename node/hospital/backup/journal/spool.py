@@ -25,8 +25,9 @@ _SCHEMA = FileSchema(
     CREATE TABLE IF NOT EXISTS state (chain TEXT PRIMARY KEY, settings TEXT, last INTEGER, settled INTEGER,
         sent INTEGER, has_backup INTEGER, is_old_copy INTEGER);
     """,
-    # Entries have the keys of records that may be erased later.
-    pragmas=("secure_delete = ON", f"journal_size_limit = {1 << 20}"),
+    # Entries have the keys of records that may be erased later. The write-ahead log begins again before it reaches
+    # its limit, because a sync takes longer if its file has grown.
+    pragmas=("secure_delete = ON", f"journal_size_limit = {1 << 20}", "wal_autocheckpoint = 200"),
     is_journaled=False,
 )
 

@@ -172,7 +172,7 @@ class Journal:
                 current.spool.add(number, encrypted, min(current.uncommitted.copy(), default=number), sync=sync)
                 current.last = number
                 if sync:
-                    current.sender.send_up_to(number)
+                    current.sender.send_up_to(number, is_of_feed=journal.is_feeding())
                 return number
         return 0
 

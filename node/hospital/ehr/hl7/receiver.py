@@ -4,6 +4,8 @@ With ``received``, the acknowledgement follows as soon as the message is on the 
 the message is carried out. AA accepts a message. A rejection that ``is_transient`` asks for a resend.
 """
 
+from contextlib import nullcontext
+
 from msgspec.structs import replace
 
 from node.formats.analysis.contents import starts_like_hl7v2
@@ -29,6 +31,7 @@ from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.member.threads import in_thread
 from node.hospital.vault.errors import NoSecondPlaceError, VaultError
 from node.settings.config import EhrSettings
+from storage.journal import feeding
 
 
 class Hl7Receiver:
@@ -112,7 +115,8 @@ class Hl7Receiver:
                 entry, kept = await in_thread(self._describe, message, fault)
                 if entry.failure and entry.failure.code == ENCODING and await self._encodings.wait_for_upgrade():
                     entry, kept = await in_thread(self._describe, message, fault)
-                is_new = await self._inbox.add(entry, kept)
+                with feeding() if self._settings.mllp_ack == "received" else nullcontext():
+                    is_new = await self._inbox.add(entry, kept)
         except BaseException as error:
             self._inbox.outcomes["refused"] += 1
             code = error.code if isinstance(error, Hl7MessageError | VaultError) else "source.failed"

@@ -11,7 +11,7 @@ from contextlib import closing, contextmanager, suppress
 from hashlib import sha256
 from pathlib import Path
 from threading import Event, Thread
-from time import time_ns
+from time import monotonic, time_ns
 
 import pyrage
 import pytest
@@ -362,6 +362,34 @@ def test_a_writer_waits_without_the_lock_of_the_store(north: North, monkeypatch:
             assert all(each.is_alive() for each in writers)
         for each in writers:
             each.join()
+
+
+def test_the_next_message_of_a_feed_shares_its_file_with_the_writes_before_it(
+    north: North, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(writer, "HEARTBEAT_S", 3600)
+    send, wait = sender.send_entries, sender.Sender._wait_for_feed
+    sizes, waits = [], []
+    conversion = Thread(target=north.store.change, args=({"other-01": b"a"},))
+
+    with north.running(), monkeypatch.context() as patch:
+        patch.setattr(sender, "send_entries", lambda *each: sizes.append(len(each[-1])) or send(*each))
+        patch.setattr(sender, "monotonic", lambda: monotonic() + 3600 * len(sizes))  # Each file takes an hour.
+        patch.setattr(sender, "FEED_WAIT_S_MAX", 3600)
+        patch.setattr(sender.Sender, "_wait_for_feed", lambda *each: waits.append(each) or wait(*each))
+        with hooks.feeding():
+            north.store.change({"feed-01": b"a"})
+        until(lambda: waits)
+        conversion.start()
+        until(lambda: north.store.get("other-01"))
+        patch.setattr(sender, "FEED_WAIT_S_MAX", 0.01)
+        with hooks.feeding():
+            north.store.change({"feed-02": b"a"})
+        conversion.join()
+        north.store.change({"other-02": b"the feed has ended, and this goes alone"})
+
+    assert sizes == [1, 2, 1]
+    north.assert_restores_whole()
 
 
 def test_a_journal_that_was_still_catching_up_is_a_gap(north: North, tmp_path: Path) -> None:
