@@ -23,7 +23,7 @@ from node.hospital.member.threads import shorten_gil_switch_interval
 from node.runtime.logs import set_up_logs
 from node.runtime.systemd import notify_started
 from node.servers.api.proxies import TrustedProxyMiddleware
-from node.servers.api.server import ListenError, listen_tcp, serve
+from node.servers.api.server import ListenError, allow_all_descriptors, listen_tcp, serve
 from node.servers.gateway.app import create_gateway
 from node.servers.gateway.atna import AtnaSpool, SyslogReceiver
 from node.servers.gateway.consent import ConsentDraftStore
@@ -56,6 +56,7 @@ def run(config: GatewayConfig, client_secret: str) -> None:
     """
     set_up_logs(config.log_level, config.log_format)
     shorten_gil_switch_interval()
+    allow_all_descriptors()
     # A page has thousands of objects that live until it is sent. Python would search them after each 700.
     gc.set_threshold(50_000)
     node_socket = Path(config.socket)

@@ -7,7 +7,7 @@ use gives one clear error. ``_Connection`` overrides private methods of hypercor
 Consensus runs on the same loop, so no client may take all of the node's time or memory. There are three limits:
 
 * Connections: at the limit, the one that was idle for longest makes room. So unused connections lock nobody out. Only
-  if all are busy does a new one get 429.
+  if all are busy does a new one get 429. They take at most a quarter of the files that the process may open.
 * Requests: ``RequestLimitMiddleware`` refuses those above its limit with 429, and too many headers with 431.
 * Time: a connection is closed after 10 idle seconds, or if a write to its client blocks for 30.
 
@@ -22,6 +22,7 @@ A node is *out of service* while it fetches the ledger after a restore, or after
 import errno
 import logging
 import os
+import resource
 import socket
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import ExitStack, suppress
@@ -224,8 +225,9 @@ async def serve(
         stream = _with_tls(plain, certificate) if certificate else plain
         connection = _Connection(wrapped, config, context, ConnectionState({}), stream)
         # Attack: a client opens connections without using them, so that others cannot connect.
-        idle = _longest_idle(connections) if len(connections) >= connections_max else None
-        if len(connections) >= connections_max and idle is None:
+        is_full = len(connections) >= min(connections_max, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 4)
+        idle = _longest_idle(connections) if is_full else None
+        if is_full and idle is None:
             await _reject_connection(stream)
             return
         if idle:
@@ -256,6 +258,12 @@ async def serve(
         for name in names:
             with suppress(FileNotFoundError):
                 os.unlink(name)
+
+
+def allow_all_descriptors() -> None:
+    """Raise the soft limit of open files to the hard one: a shell's 1,024 are less than a busy server's connections."""
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
 def _with_tls(plain: trio.SocketStream, certificate: ServerCertificate) -> trio.abc.Stream:
