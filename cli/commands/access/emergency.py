@@ -34,6 +34,7 @@ from caretrace.answers.access import AccessPermit
 from caretrace.answers.emergency import Emergency
 from caretrace.answers.status import OUTAGE_WARNING
 from caretrace.client import outage
+from caretrace.client.access_limits import PROTECTED_ELSEWHERE
 from caretrace.client.emergencies import (
     EmergencyAccess,
     adding_cosigner_hint_to_errors,
@@ -188,7 +189,7 @@ def open_break_glass_access(
 
 def _outage_result(case: EmergencyAccess) -> CommandResult:
     fields = _emergency_fields(case) | {"status": "owed"} | ({"already_open": True} if case.was_open else {})
-    return CommandResult(fields, format_fields(fields.items())).with_warnings([OUTAGE_WARNING])
+    return CommandResult(fields, format_fields(fields.items())).with_warnings([OUTAGE_WARNING, PROTECTED_ELSEWHERE])
 
 
 def _ask_what_happened() -> str:

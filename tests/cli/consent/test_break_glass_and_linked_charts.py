@@ -7,7 +7,7 @@ import pytest
 
 import cli.commands.access.emergency
 from node.hospital.people.emergency_links import LinkedChartFinder
-from tests.support.operated_nodes import Operated
+from tests.support.operated_nodes import KNOWN_OUTAGE, Operated
 
 OPENING = ("access", "emergency", "--patient", "pia", "--reason", "OVRER", "--as", "ben", "--node", "south")
 WORDS = ("--words", "found unconscious")
@@ -39,6 +39,17 @@ def test_an_emergency_tells_of_the_file_that_the_patients_hospital_knows(network
 
 def test_every_emergency_says_that_a_protected_chart_elsewhere_may_be_missing(network: Operated) -> None:
     assert "another hospital protects this patient" in network.run(*OPENING, *WORDS).stderr
+
+
+@pytest.mark.parametrize("protocol_version", [9])
+def test_an_emergency_in_an_outage_says_so_too(network: Operated) -> None:
+    network.chain.is_in_outage = network.chain.is_holding = True
+    network.why_not_ready.append(KNOWN_OUTAGE)
+
+    told = " ".join(network.run(*OPENING, *WORDS).stderr.split())
+
+    assert "newest restrictions" in told
+    assert "another hospital protects this patient" in told
 
 
 def test_an_emergency_opens_although_the_patients_hospital_does_not_say_whether_there_are_other_files(
