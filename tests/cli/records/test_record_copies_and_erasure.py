@@ -1,14 +1,16 @@
 """What operators and patients are told of copies and of erasures."""
 
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from caretrace.keys.keyfile import create_key_file
 from caretrace.protocol.codec import parse_typed_id
 from caretrace.protocol.consent import Grant
 from caretrace.protocol.record import DestroyedRecord, HoldRecord
 from tests.support.audit_trail_ledger import holder
-from tests.support.governance_ledger import vote_out
+from tests.support.governance_ledger import organisation, vote_out
 from tests.support.operated_nodes import Operated, operated
 from tests.support.provisions import provision
 from tests.support.small_ledger import service
@@ -25,6 +27,20 @@ def kept_by(network: Operated, member: str) -> str:
     holding = HoldRecord(parse_typed_id("r", record))
     assert network.chain.do("record.hold", holding, [service(member)], member).code == "ok"
     return record
+
+
+def test_a_hospital_whose_records_stay_readable_is_removed_without_force(network: Operated) -> None:
+    kept_by(network, "south")
+
+    def sign(member: str, *command: str) -> dict[str, Any]:
+        file = network.folder / f"{member}.key"
+        create_key_file(file, "organisation", {"organisation": organisation(member).seed}, None)
+        # Only two members have a node here.
+        return network.ask("members", *command, "--key", str(file), "--despite-silent", "--node", "south")
+
+    proposal = sign("south", "propose", "remove", "north", "--allow-fewer-than-four")["proposal"]
+
+    assert [sign(member, "vote", proposal)["decision"] for member in ("east", "west")] == ["open", "accepted"]
 
 
 def test_a_hospital_that_was_removed_and_never_answered_is_named_so_and_the_certificate_proves_it(
