@@ -140,6 +140,23 @@ def test_a_record_that_the_custodian_withholds_is_in_the_trail_as_not_served(war
     assert steps_of([each for each in reads if each["record"] == lost["record"]]).keys() == {("ok", False, False)}
 
 
+def test_an_emergency_discloses_a_long_chart_without_what_is_excluded_from_emergencies(ward: Operated) -> None:
+    enrol(ward)
+    import_diagnoses(ward, COUNT)
+    (ward.folder / "result").write_text("potassium 4.1")
+    ward.ask("record", "add", str(ward.folder / "result"), "--category", "laboratory", *PIA)
+    ward.ask("consent", "exclude", "--category", "laboratory", "--emergency", *PIA)
+    as_ben = ("--patient", "pia", "--as", "ben", "--node", "south")
+    case = ward.ask("access", "emergency", "--reason", "OVRER", "--words", "unconscious", *as_ben)["case"]
+
+    ward.ask("record", "export", "--case", case, "--out", str(ward.folder / "copy"), *as_ben)
+
+    reads = reads_in_trail(ward)
+    assert steps_of(reads) == {SERVED: COUNT}
+    assert {each["case"] for each in reads} == {case}
+    assert len(list((ward.folder / "copy").glob("r-*"))) == COUNT
+
+
 def test_a_custodian_that_cannot_describe_disclosures_serves_permits_with_names(
     ward: Operated, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -9,6 +9,7 @@ import httpx
 import pytest
 import trio
 
+from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import Release, decrypt_stream, open_data_key
 from caretrace.protocol.access import DiscloseRecords, RequestReads
 from caretrace.protocol.codec import parse_typed_id, typed_id
@@ -167,6 +168,13 @@ async def test_a_disclosure_with_a_refused_record_releases_nothing(ward: Ward, s
     answer = (await disclose(south, disclosure(ward, ward.result, ward.letter))).json()
 
     assert answer == {"reads": [], "sealed_keys": "", "withheld": [typed_id("r", ward.letter)]}
+
+
+async def test_whoever_learns_what_is_withheld_is_in_the_access_log(ward: Ward, south: httpx.AsyncClient) -> None:
+    await disclose(south, disclosure(ward, ward.letter))
+
+    logged = ward.south.access_log.daily_entries(story.START_MS, ward.chain.time_ms + 86_400_000)
+    assert list(logged) == [(encode_did(BEN.key), "list of records", encode_did(PIA.key))]
 
 
 async def test_only_a_disclosure_by_the_custodian_is_taken(ward: Ward, south: httpx.AsyncClient) -> None:
