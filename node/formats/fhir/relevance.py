@@ -12,9 +12,10 @@ Relevance = Literal["paperwork", "lasting"]
 """A chart opens no ``paperwork``: bills and questionnaires. It opens ``lasting`` facts however old they are:
 alerts, stays, current medicines and problems, critical results, pregnancy and the blood group."""
 
-_PAPERWORK_TYPES = frozenset(
-    {"Account", "ChargeItem", "Claim", "ClaimResponse", "Coverage", "ExplanationOfBenefit", "Invoice"}
-    | {"PaymentNotice", "PaymentReconciliation", "Questionnaire", "QuestionnaireResponse"}
+CLAIM_TYPES = frozenset({"Claim", "ClaimResponse", "ExplanationOfBenefit"})
+_PAPERWORK_TYPES = CLAIM_TYPES.union(
+    {"Account", "ChargeItem", "Coverage", "Invoice"},
+    {"PaymentNotice", "PaymentReconciliation", "Questionnaire", "QuestionnaireResponse"},
 )
 # Some systems file questionnaires as laboratory results. These are LOINC's codes of the common ones.
 _QUESTIONNAIRES = re.compile(

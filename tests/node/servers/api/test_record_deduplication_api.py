@@ -276,6 +276,16 @@ async def test_an_undated_entry_of_a_file_does_not_bring_back_an_erased_lookalik
     assert (changed["answer"], changed["candidates"]) == ("ask", [erased["record"]])
 
 
+async def test_an_undated_diagnosis_gets_the_labels_of_a_lookalike_that_its_file_has_stored(play: Play) -> None:
+    diagnosis = {"resourceType": "Condition", "code": {"coding": [{"system": "urn:local", "code": "K17"}]}}
+    labelled = diagnosis | {"id": "a", "note": [{"text": "first"}]} | HIV
+    plain = diagnosis | {"id": "b", "note": [{"text": "second"}]}
+
+    first, *_, last = await imported(play, labelled, *map(claim, range(150)), plain)
+
+    assert (labels(play, first), labels(play, last)) == (1, 1)
+
+
 async def test_a_claim_gets_the_labels_of_the_stay_that_it_bills(play: Play) -> None:
     stay = {"resourceType": "Encounter", "id": "stay"} | HIV
     billed = claim(1, item=[{"encounter": [{"reference": "Encounter/stay"}]}])
