@@ -1,9 +1,9 @@
 """Keeps each accepted record until the ledger has decided about it.
 
 A sender may get its answer before the ledger has the record, and will not send it again. So the node stores the
-transaction that registers a record, and signs it again whenever a block proves that it has expired. Its own clock is no
-proof: if that were wrong, both transactions could be committed. A job's *key* is the id that the registration's first
-record had when it was accepted.
+transaction that registers a record, and signs it again whenever a block proves that it has expired, or has replaced its
+service key. Its own clock is no proof: if that were wrong, both transactions could be committed. A job's *key* is the
+id that the registration's first record had when it was accepted.
 
 Most records keep their id. A correction gets a new one, and so does any record under protocol version 0 or 1, or after
 a change of the service key. The old id then leads to the new one (docs/spec/records.md, Registration). Before it uses a
@@ -46,7 +46,7 @@ from node.hospital.vault.store import deferred_fsync
 from node.hospital.vault.table_rules import BY_RECORD, PART_OF_RECORD, Drop, Import, Merger, Stage
 from node.hospital.vault.tables import Table, ValueFamily
 from node.hospital.vault.vault import Vault
-from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, is_member_or_successor
+from node.ledger.contracts.entries import MEMBERS, PEOPLE, RECORDS, Patient, is_member_or_successor
 from node.ledger.execution.includable import TransactionRejection
 from node.ledger.views.rendering import walk_linked_list
 from storage.database import HistoryIncompleteError
@@ -354,11 +354,20 @@ class RecordRegistrationWorker(Worker[bytes]):
         # Only a block proves it: this machine's clock may be wrong.
         return self._context.ledger.head.header.time_ms // 1000 > registration.not_after_s
 
+    def _has_replaced_key(self, registration: PendingRegistration) -> bool:
+        """Tell whether the ledger has this run's service key in place of the one that has signed a registration."""
+        custodian = self._context.custodian
+        member = MEMBERS.get(self._context.state, custodian.member)
+        if not (registration.envelope and member and member.service_key == custodian.service_key):
+            return False
+        body = decode_transaction(registration.envelope).body
+        return body.payer == custodian.member and custodian.service_key not in body.signers
+
     async def _submit_again(self, key: bytes) -> bool:
         """Make sure that a transaction is pending. Return False if the mempool is full, so that newer ones wait."""
         height = self._context.ledger.head.height
         registration = self._registrations[key]
-        if self._has_expired(registration):
+        if self._has_expired(registration) or (key not in self._pending_at and self._has_replaced_key(registration)):
             registration = await self._sign_again(key, registration)
             if RECORDS.get(self._context.state, registration.records[0]):
                 return await self._settle(key)

@@ -2,19 +2,24 @@
 
 import json
 import re
+from dataclasses import replace
 from random import Random
 
 import pytest
 import trio
 
+from caretrace.protocol.members import ReplaceKeys
 from node.hospital.ehr.hl7 import inbox
 from node.hospital.records.conversion import converter
 from node.hospital.records.conversion.converter import RecordConverter
+from node.hospital.records.ingest import executor
+from node.hospital.records.ingest.registrations import RecordRegistrationWorker
 from node.hospital.records.store.derivation_table import iter_chart_versions
 from node.hospital.vault.errors import BlobDamagedError
 from tests.support.clinical_files import ccd, hl7_message
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA
+from tests.support.small_ledger import Actor, of_member
 
 FEED = {"mllp": "127.0.0.1:2575", "mllp_store": ("ADT", "ORU"), "mllp_ack": "received"}
 POTASSIUM = "2823-3^Potassium^LN"
@@ -113,6 +118,36 @@ async def test_a_damaged_original_keeps_none_of_its_neighbours_from_being_conver
     await convert(town)
 
     assert await town.search("Observation") == ["Potassium 1", "Potassium 3", "gap"]
+
+
+@pytest.mark.parametrize("converts_first", [False, True])
+async def test_facts_that_were_pending_at_a_change_of_the_service_key_arrive_without_a_gap(
+    town, monkeypatch, converts_first
+):
+    """A restore replaces that key, and starts the node again."""
+    await store(town, report(1, 1), report(2, 2))
+    with monkeypatch.context() as patch, trio.CancelScope() as node_run:
+
+        async def stop_node(*_):
+            node_run.cancel()
+            await trio.lowlevel.checkpoint()
+
+        patch.setattr(RecordRegistrationWorker, "submit", stop_node)
+        await convert(town)
+    key = Actor("a new service key")
+    officer = of_member("north", "organisation")
+    replaced = town.chain.do("network.replace_keys", ReplaceKeys(None, key.key, None), [officer], "north")
+    assert replaced.code == "ok"
+    town.north.custodian = replace(town.north.custodian, service_key=key.key, service_seed=key.seed)
+    town.town.start(fhir="", **FEED)
+    monkeypatch.setattr(executor, "COMMIT_S", 0)
+
+    if converts_first:
+        await town.north.conversions.step()
+    await town.north.uploads.registrations.step()
+    await town.north.conversions.step()
+
+    assert await town.search("Observation") == ["Potassium 1", "Potassium 2"]
 
 
 def draw_messages(chance):
