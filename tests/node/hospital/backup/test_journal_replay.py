@@ -11,7 +11,7 @@ from contextlib import closing, contextmanager, suppress
 from hashlib import sha256
 from pathlib import Path
 from threading import Event, Thread
-from time import monotonic, time_ns
+from time import time_ns
 
 import pyrage
 import pytest
@@ -374,7 +374,8 @@ def test_the_next_message_of_a_feed_shares_its_file_with_the_writes_before_it(
 
     with north.running(), monkeypatch.context() as patch:
         patch.setattr(sender, "send_entries", lambda *each: sizes.append(len(each[-1])) or send(*each))
-        patch.setattr(sender, "monotonic", lambda: monotonic() + 3600 * len(sizes))  # Each file takes an hour.
+        began = sender.monotonic()
+        patch.setattr(sender, "monotonic", lambda: began + 3600 * len(sizes))  # Each file takes an hour.
         patch.setattr(sender, "FEED_WAIT_S_MAX", 3600)
         patch.setattr(sender.Sender, "_wait_for_feed", lambda *each: waits.append(each) or wait(*each))
         with hooks.feeding():
