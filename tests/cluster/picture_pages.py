@@ -42,7 +42,7 @@ def main() -> None:
             press_step(browser, step)
         browser.press("#show-network")
         until(network.is_level)
-        browser.see("#blocks", browser.see("[data-event=served] a"))
+        browser.see("#blocks", "handed over")
         take(browser, "network", 1366, 768)
         as_patient(browser, doors["patient"])
         as_physician(browser, doors["physician"])
