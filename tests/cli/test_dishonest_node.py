@@ -165,7 +165,7 @@ def test_a_served_that_is_another_transaction_opens_nothing(shared: Operated) ->
     arguments = ("record", "get", added["record"], "--as", "ben", "--purpose", "TREAT", *out)
     refused = told_by(shared, lie, *arguments, exit_code=6, honest="south")
 
-    assert refused["code"] == "receipt.unexpected"
+    assert refused["code"] == "node.bad_answer"
 
 
 def test_who_gets_no_proof_of_a_record_gets_no_record(shared: Operated) -> None:
