@@ -458,6 +458,7 @@ def _running(
         has_gateways=has_gateways,
         is_relayed=is_relayed,
         is_pilot=is_pilot,
+        has_journals=is_pilot,
         token=token,
     )
     try:

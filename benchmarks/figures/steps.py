@@ -180,7 +180,7 @@ def running_pilot(program: Program) -> Iterator[MeasureCase]:
         cluster = create_network(
             Path(folder), 4, None, protocol=protocol, is_relayed=True, has_gateways=True, is_pilot=True
         )
-        configure_pilot(cluster, has_patients=False)
+        configure_pilot(cluster, has_patients=False, has_journals=True)
         if program.checkout != ROOT:
             for node in cluster.places:
                 remove_unknown_settings(node.home / "config.toml", program)

@@ -1,7 +1,7 @@
 """Gives a test network the pilot's settings, its first vote, and its patients."""
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import date, datetime
 from functools import partial
@@ -12,6 +12,7 @@ import msgspec
 
 from cli.settings_file import SettingPath, with_settings
 from cli.sharing import save_sharing_settings
+from node.hospital.backup.encryption import create_backup_key
 from node.settings.config import CONVERTED_MESSAGES
 from node.settings.home import Home
 from testnet.cluster import READY_TIMEOUT_S, Cluster, ClusterError, ClusterNode, catch_up, read_metrics
@@ -61,13 +62,22 @@ def pilot_settings(cluster: Cluster, hospital: Hospital) -> dict[SettingPath, ob
     return settings
 
 
-def configure_pilot(cluster: Cluster, *, has_patients: bool) -> None:
+def _journal_settings(cluster: Cluster, hospital: Hospital) -> dict[SettingPath, object]:
+    """Create a backup key. Only the backup at the start is made, so that no later one falls into a measurement."""
+    folder = cluster.folder / f"{hospital.name}.backups"
+    folder.mkdir()
+    recipient = create_backup_key(folder.with_suffix(".backup-key"), None)
+    return {("backup_folder",): str(folder), ("backup_to",): [recipient], ("backup_minutes",): 1440}
+
+
+def configure_pilot(cluster: Cluster, *, has_patients: bool, has_journals: bool = False) -> None:
     """Write the settings of a new network, before its nodes start."""
     for hospital in (NORTH, SOUTH):
         home = Home(cluster.place(hospital.name).home)
         save_sharing_settings(home, (each.name for each in cluster.places))
+        settings = pilot_settings(cluster, hospital) | (_journal_settings(cluster, hospital) if has_journals else {})
         file = home.config_file
-        file.write_text(with_settings(file.read_text("utf-8"), pilot_settings(cluster, hospital)), encoding="utf-8")
+        file.write_text(with_settings(file.read_text("utf-8"), settings), encoding="utf-8")
     _pending_file(cluster).write_bytes(msgspec.json.encode(_PendingSetup(datetime.now(ZONE).date(), has_patients)))
 
 
@@ -91,7 +101,7 @@ def complete_pilot(cluster: Cluster, report_progress: Callable[[str], None]) -> 
         studies = SampleStudies(cluster)
         studies.open(UNIVERSITY_STUDY)
         studies.recruit_volunteers()
-    await_backlogs(cluster)
+    await_backlogs(cluster, (*_BACKLOGS, "journal_lag_seconds"))  # Writers wait for a journal from its first backup on.
     _pending_file(cluster).unlink()
 
 
@@ -100,7 +110,7 @@ def pilot_histories(today: date) -> list[History]:
     return [rosa_history(today), *(generate_history(seed, today) for seed in range(1, GENERATED_PATIENTS + 1))]
 
 
-def await_backlogs(cluster: Cluster) -> None:
+def await_backlogs(cluster: Cluster, names: Sequence[str] = _BACKLOGS) -> None:
     """Wait until North and South have stored and converted all that they have acknowledged.
 
     Raises:
@@ -109,15 +119,15 @@ def await_backlogs(cluster: Cluster) -> None:
     deadline = time.monotonic() + READY_TIMEOUT_S
     for node in (cluster.place(NORTH.name), cluster.place(SOUTH.name)):
         catch_up(cluster, node)
-        while backlogs := _backlogs_of(node):
+        while backlogs := _backlogs_of(node, names):
             if time.monotonic() > deadline:
                 raise ClusterError(f"{node.name} does not finish its work: {', '.join(backlogs)}")
             time.sleep(_POLL_S)
 
 
-def _backlogs_of(node: ClusterNode) -> list[str]:
+def _backlogs_of(node: ClusterNode, names: Sequence[str]) -> list[str]:
     metrics = read_metrics(node)
-    return [name for name in _BACKLOGS if metrics.get(name)]
+    return [name for name in names if metrics.get(name)]
 
 
 def _pending_file(cluster: Cluster) -> Path:

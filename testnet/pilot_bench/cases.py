@@ -11,11 +11,12 @@ from typing import Any, NamedTuple
 
 from caretrace.client.errors import CareTraceError
 from testnet.chart_page import ChartPageClient
+from testnet.cluster import ClusterNode
 from testnet.gateway_bench import INDEX_SAVED_S
 from testnet.histories.codes import CHEMISTRY
 from testnet.histories.hl7 import result_message
 from testnet.histories.model import Panel
-from testnet.machine import memory_mib
+from testnet.machine import cpu_seconds, memory_mib
 from testnet.pilot.feeds import MllpSender
 from testnet.pilot.network import await_backlogs
 from testnet.pilot_bench.matched import MatchedCharts
@@ -35,6 +36,8 @@ _REPEATS = 5
 _IDLE_REPEATS = 3
 _USUAL_BACKLOG_S = 1.0
 _RESOLUTION_MS = 1.0
+_LULL_S = 0.1
+_LULL_CORES = 0.1
 _COST = "{WAY_s} s; {WAY_trips} round trips; {WAY_blocks} blocks; {WAY_cpu_ms} ms of processor time"
 
 Metrics = dict[str, Any]
@@ -88,6 +91,7 @@ class _SerialFeed:
             cpu_before_s = self._ward.cpu_seconds()
             began = time.monotonic()
             waits_s = [self._send(*each) for each in burst]
+            _await_lull(ward.north)
             await_backlogs(ward.cluster)
             took_s = time.monotonic() - began
             metrics = {
@@ -178,6 +182,15 @@ class _SerialFeed:
             await_backlogs(self._ward.cluster)
             used_s.append(self._ward.cpu_seconds() - before_s)
         return statistics.median(used_s) * 1000
+
+
+def _await_lull(node: ClusterNode) -> None:
+    """Watch a busy node from outside: asking it for its backlog would slow it by an eighth."""
+    while True:
+        before_s = cpu_seconds(node)
+        time.sleep(_LULL_S)
+        if cpu_seconds(node) - before_s < _LULL_S * _LULL_CORES:
+            return
 
 
 def _time_first_screen(page: ChartPageClient, patient: Inpatient) -> float:
