@@ -90,7 +90,7 @@ def test_a_consent_lets_a_physician_read_until_it_is_revoked(cast: Cast, capfd: 
     reading = cast.ben.records.read(cast.record[:14], purpose="TREAT")
     revoked = cast.pia.consents.revoke(consent.id.upper())
 
-    assert (consent.until, consent.receipt.method, revoked.method) == (end, "consent.grant", "consent.revoke")
+    assert (consent.until, consent.receipt.method, revoked.method) == (end, "consent.grant/2", "consent.revoke")
     assert (reading.content, reading.record, reading.consent) == (RESULT, cast.record, consent.id)
     assert reading.permitted.height < reading.served.height < reading.received.height
     assert [(each.consent, each.status) for each in cast.pia.consents.of_patient()] == [(consent.id, "revoked")]

@@ -8,7 +8,6 @@ With ``--every-chain`` it keeps them all: a new rule may decide otherwise, witho
 import json
 import lzma
 import re
-import warnings
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,8 +17,12 @@ import pytest
 
 from tests.support.small_ledger import SmallLedger
 
-# Every release has these paths. Newer ones warn that they have moved.
-with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+try:
+    from caretrace.protocol.block import OUTCOME, Outcome, Refused
+    from caretrace.protocol.codec import encode
+    from caretrace.protocol.genesis import Genesis
+    from caretrace.protocol.transaction import Transaction
+except ModuleNotFoundError:  # The paths of 77cfba0.
     from storage.schema.block import OUTCOME, Outcome, Refused
     from storage.schema.codec import encode
     from storage.schema.genesis import Genesis

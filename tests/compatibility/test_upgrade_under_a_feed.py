@@ -40,14 +40,13 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long, needs_compiler]
 
 VIRAL_LOAD = "20447-9^HIV 1 RNA^LN"
 OPT_OUT = f"CON|1|001{'|' * 9}R"
-PHYSICIANS = {"north": "nora", "south": "sven"}
+PHYSICIANS = {"north": "nora", "south": "sven", "east": "emma"}
 
 
 @contextmanager
 def network_with_feeds(release: str, folder: Path) -> Iterator[tuple[RunningNetwork, list[Hospital]]]:
     """Start a network of an earlier release, in which north and south have admitted one patient."""
-    # 0.13.2 stays one version behind, so that a vote follows the upgrade.
-    options = ("--no-people", "--gateway", "--protocol", "7" if release == RELEASE_0_13 else "6")
+    options = ("--no-people", "--gateway", "--protocol", "8" if release == RELEASE_0_13 else "6")
     clock = build_clock(folder.parent)
     with running_network(folder, *options, program=past_release(release).program, environment=clock) as old:
         for name in old.names:
@@ -180,6 +179,39 @@ def lose_the_disk_and_restore(network: RunningNetwork, hospital: Hospital) -> No
     network.start(hospital.name)
 
 
+def assert_the_old_release_serves_no_record_of(old: RunningNetwork, new: RunningNetwork, record: str) -> None:
+    """North is upgraded, and its operator starts 0.13.2 again. Ada could read this record of hers before."""
+    read = ("record", "get", record, "--purpose", "PATRQT", "--as", "ada", "--node", "north")
+    home = ("--home", str(new.place("north").home))
+    new.ask("stop", "--force", *home)
+    with old.begin("start", *home) as rolled_back:
+        try:
+            until(lambda: "Install the newer release" in old.run("status", "--node", "north").stdout)
+            refused = old.run(*read)
+        finally:
+            rolled_back.terminate()
+            rolled_back.communicate()
+    new.start("north")
+
+    assert refused.returncode != 0
+    assert "Observation" not in refused.stdout
+    assert "Observation" in new.run(*read).stdout
+
+
+def assert_a_stop_ends_a_grant_of_the_old_release(network: RunningNetwork, record: str) -> None:
+    """Under version 9, Lena stops what she has shared under 0.13.2, and then shares again."""
+    assert_revocation_holds(network, record, "east", "--to", "emma", "--as", "lena", "--node", "north")
+    network.ask("consent", "grant", "--patient", "lena", "--to", "emma", "--purpose", "TREAT", "--node", "north")
+    network.settle()
+
+    read = network.run("record", "get", record, "--purpose", "TREAT", "--as", "emma", "--node", "east")
+    trail = network.ask("audit", "patient", "lena", "--prove", "--node", "north")
+
+    assert "Observation" in read.stdout
+    assert trail["complete"]
+    assert "stop-sharing" in [entry["action"] for entry in trail["entries"]]
+
+
 def move_to_newest_version_under_the_feeds(network: RunningNetwork, hospitals: list[Hospital]) -> None:
     accept_upgrade(network, RELEASED, "north", "south", "east")
     for hospital in hospitals:
@@ -208,8 +240,10 @@ def test_charts_choices_and_backups_outlast_an_upgrade_from_0_13_2_node_by_node(
         north, south = hospitals
         record_at_north, consent = share_a_record(old, "ada", "north", reader="south")
         record_at_south, _ = share_a_record(old, "mona", "south", reader="north")
+        record_of_lena, _ = share_a_record(old, "lena", "north", reader="east")
 
         upgrade_under_the_feeds(new, "north", hospitals)
+        assert_the_old_release_serves_no_record_of(old, new, record_at_north)
         read_in_both_directions(north, south)
         send_and_read(north, south)
         upgrade_gateway(new, "north", processes)
@@ -235,6 +269,7 @@ def test_charts_choices_and_backups_outlast_an_upgrade_from_0_13_2_node_by_node(
         export_with_both_programs(old, new, north.chart, folder.parent)
         move_to_newest_version_under_the_feeds(new, hospitals)
         send_and_read(north, south)
+        assert_a_stop_ends_a_grant_of_the_old_release(new, record_of_lena)
         assert_nothing_is_left_to_repair(hospitals)
 
 

@@ -134,7 +134,7 @@ def rotate_node_keys(
     epochs: Path | None,
     force: bool,
 ) -> CommandResult:
-    """Rotate a node's keys, without a vote, at most once in 24 hours.
+    """Rotate a node's keys, without a vote, at most eight times in 24 hours.
 
     The organisation's key appoints the new keys, and the old ones become invalid. The old encryption key is kept to
     decrypt older data. If the command is interrupted, run it again. If a thief's machine runs with the old keys, add

@@ -25,11 +25,12 @@ CALLS_SINCE = {
     6: "access.disclose product.recall/2",
     7: "identity.reinstate_practitioner study.amend",
     8: "identity.set_former_dids",
+    9: "access.past_emergency access.past_read consent.answer/2 consent.grant/2 consent.stop",
 }
 FIRST_CATEGORIES = (
     "laboratory imaging medication condition procedure immunization allergy vital-signs note document genetics device"
 )
-CATEGORIES = dict.fromkeys((0, 1, 2, 3, 4, 5, 6, 7, 8), FIRST_CATEGORIES)
+CATEGORIES = dict.fromkeys((0, 1, 2, 3, 4, 5, 6, 7, 8, 9), FIRST_CATEGORIES)
 
 
 @pytest.mark.parametrize("version", range(RELEASED + 1))

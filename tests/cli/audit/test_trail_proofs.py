@@ -179,13 +179,13 @@ def test_a_receipt_of_a_newer_call_is_valid_only_while_nothing_in_it_is_changed(
         each for each in json.loads((proving.folder / "file/trail.json").read_text()) if each["action"] == "grant"
     )
     data = (proving.folder / "file" / "receipts" / f"{line['transaction']}.receipt").read_bytes()
-    del methods["consent.grant"]
+    del methods["consent.grant/2"]
     (good := tmp_path / "good").write_bytes(data)
     (changed := tmp_path / "changed").write_bytes(data.replace(b"consent.granted", b"consent.dreamed"))
 
     answer = proving.ask("receipt", "verify", str(good))
 
-    assert answer["not_explained"] == "of a newer kind: consent.grant, consent.granted"
+    assert answer["not_explained"] == "of a newer kind: consent.grant/2, consent.granted"
     assert (
         "not among the block's outcomes" in proving.refusal("receipt", "verify", str(changed), exit_code=6)["message"]
     )

@@ -191,7 +191,6 @@ def test_a_second_signs_nothing_but_an_emergency_that_waits_for_them(network: Op
 @pytest.mark.parametrize(
     ("more", "exit_code", "code"),
     [
-        (("--category", "genetics"), 4, "emergency.category"),
         (("--category", "gossip"), 2, "category.unknown"),
         (("--second", "nan"), 2, "usage"),
         (("--second", "ben", "--for-second", "x"), 4, "emergency.second_not_independent"),
@@ -206,6 +205,13 @@ def test_an_emergency_that_cannot_be_meant_so_is_refused_before_it_is_sent(
 
     assert shared.refusal(*EMERGENCY, "--as", "ben", *more, exit_code=exit_code)["code"] == code
     assert shared.ask("status", "--node", "south")["height"] == height
+
+
+@pytest.mark.parametrize("protocol_version", [8])
+def test_before_version_9_an_emergency_about_genetics_is_refused(network: Operated) -> None:
+    refusal = network.refusal(*EMERGENCY, "--as", "ben", "--category", "genetics", exit_code=4)
+
+    assert refusal["code"] == "emergency.category"
 
 
 def test_a_patient_opens_no_emergency(shared: Operated) -> None:

@@ -173,6 +173,7 @@ def test_a_home_that_has_lost_the_note_of_its_keys_has_it_anew_by_another_member
     assert (home.key_file.read_bytes(), home.appointed_file.read_bytes()) == (at_work, noted)
 
 
+@pytest.mark.parametrize("protocol_version", [8], ids=["one change a day"])
 def test_what_the_ledger_refuses_leaves_the_keys_at_work_and_no_others(network: Operated, home: Home) -> None:
     rekey(network)
     at_work = load_key_file(home.key_file).public

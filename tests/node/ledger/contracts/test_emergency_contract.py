@@ -46,7 +46,7 @@ def test_an_emergency_opens_at_once_for_four_hours_and_is_to_be_reviewed_within_
         practitioner=story.ben.key,
         member="south",
         reason="OVRER",
-        categories=EMERGENCY_CATEGORIES,
+        categories=(*EMERGENCY_CATEGORIES, "genetics"),
         second=None,
         until_ms=until_ms,
         review_by_ms=review_by_ms,
@@ -159,8 +159,8 @@ def test_an_emergency_about_one_patient_opens_no_other_patients_file() -> None:
     assert story.cite(story.open_case(), record).code == "case.other_patient"
 
 
-def test_an_emergency_is_about_its_categories_only_and_never_about_genetics() -> None:
-    story = Glass()
+def test_an_emergency_is_about_its_categories_only_and_before_version_9_never_about_genetics() -> None:
+    story = Glass(version=8)
     note = story.add_record("note")
     genetics = story.add_record("genetics")
     narrow = story.open_case(categories=("laboratory",))

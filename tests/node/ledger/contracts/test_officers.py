@@ -157,15 +157,20 @@ def test_a_member_whose_key_was_stolen_is_alarmed_until_it_replaces_its_nodes_ke
     assert [*officer_appointment_alerts(council.ledger.state, "north", council.time_ms)] == []
 
 
-def test_a_thief_who_objects_and_replaces_the_nodes_keys_loses_them_with_the_next_vote(council: Council) -> None:
+@pytest.mark.parametrize(("version", "changes_a_day"), [(8, 1), (9, 8)])
+def test_a_thief_who_objects_and_replaces_the_nodes_keys_loses_them_with_the_next_vote(
+    version: int, changes_a_day: int
+) -> None:
+    council = Council(version=version)
     council.decide_by_quorum(Reappoint("north", TWO_OF_THREE, False))
-    assert set_officers(council, Officers((DOT.key,), 1), NORTH, DOT).code == rekey(council, "thief", DOT) == "ok"
+    assert set_officers(council, Officers((DOT.key,), 1), NORTH, DOT).code == "ok"
+    assert {rekey(council, f"thief {number}", DOT) for number in range(changes_a_day)} == {"ok"}
 
     council.decide_by_quorum(Reappoint("north", TWO_OF_THREE, True))
 
     assert (first_officer(council), is_retired(council, DOT)) == (ANN.key, True)
     council.wait(1)
-    assert rekey(council, "new node key", BOB, CEM) == "ok"
+    assert {rekey(council, f"new key {number}", BOB, CEM) for number in range(changes_a_day)} == {"ok"}
     assert rekey(council, "another", BOB, CEM) == "member.keys_too_soon"
 
 

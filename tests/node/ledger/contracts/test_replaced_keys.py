@@ -56,8 +56,8 @@ def test_a_replaced_key_is_retired_and_never_serves_again() -> None:
     assert council.replace_keys("west", node_key=old).code == "member.key_used"
 
 
-def test_keys_are_replaced_once_in_24_hours() -> None:
-    council = Council()
+def test_before_version_9_keys_are_replaced_once_in_24_hours() -> None:
+    council = Council(version=8)
     council.replace_keys("west", node_key=NEW.key)
 
     soon = council.replace_keys("west", service_key=Actor("other").key)
