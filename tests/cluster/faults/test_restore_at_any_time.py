@@ -12,7 +12,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 
 def test_a_node_that_cannot_get_new_keys_yet_serves_and_is_restored_again(tmp_path):
-    with running_network(tmp_path / "net") as network:
+    """Before version 9, a node's keys change only once a day."""
+    with running_network(tmp_path / "net", "--protocol", "8") as network:
         network.enrol()
         network.ask("consent", "grant", "--patient", "pia", "--to", "ben", "--purpose", "TREAT", "--node", "north")
         home = network.place("north").home
