@@ -17,6 +17,7 @@ assigned here afterwards, so the order of the lines matters. The caller starts `
 """
 
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import partial
 from itertools import filterfalse
 from typing import Any, NamedTuple
@@ -75,6 +76,7 @@ from node.hospital.ehr.stays.situation import SituationReader
 from node.hospital.ehr.stays.worker import TreatmentWorker
 from node.hospital.ehr.worklist import IdentityReviewWorklist
 from node.hospital.member.context import MemberContext
+from node.hospital.member.threads import in_thread
 from node.hospital.member.unknown_codes import CODES_MAX
 from node.hospital.member.workers import Worker
 from node.hospital.people.linked_charts import ChartRelationStore
@@ -87,6 +89,7 @@ from node.hospital.people.unclaimed import PatientRegistrar
 from node.hospital.records.corrections.misfiled import MrnMover
 from node.hospital.records.ingest.request import IngestComponents
 from node.hospital.records.release.chart_holds import ChartHolds
+from node.hospital.vault.errors import VaultUnreachableError
 from node.settings.config import Config
 from node.settings.home import Home
 
@@ -130,6 +133,7 @@ class EhrConnector:
         self._expects_sharing = config.expect_sharing
         self.unknown_record_labels = ingest.unknown_labels
         self._held = ingest.held
+        self._unknown_codes = list[str]()
         intake = EhrIngester(ingest)
         self.client = ehr = EhrClient(home, settings, context.wall_ms, sleep_blocking)
         self.progress = progress = SyncStateStore(data_keys)
@@ -305,8 +309,14 @@ class EhrConnector:
         refused |= {each.entry for chart in charts for each in chart.problems if each.code == EhrRefusedError.code}
         return [kind for kind in self.client.plan.kinds if kind in refused]
 
+    async def read_unknown_codes(self) -> None:
+        """Find the stored confidentiality codes that have no label, for ``conditions``."""
+        with suppress(VaultUnreachableError):  # The node's readiness names that disk.
+            codes = await in_thread(self._held.doubts.codes, reads_only=True)
+            self._unknown_codes = sorted(filterfalse(self._held.conversion_settings.label_of_code, codes))
+
     def conditions(self) -> Iterator[NodeCondition]:
-        """Report what is wrong with the EHR connection and the HL7 v2 feed."""
+        """Report what is wrong with the EHR connection and the HL7 v2 feed. This must work without a disk."""
         if self.client.outage:
             text = f"the EHR cannot be read: {self.client.outage}"
             yield report_condition("ehr_down", text)
@@ -328,7 +338,7 @@ class EhrConnector:
         if self._expects_sharing and (count := self.index.store.opt_outs.count_unknown_forms()):
             text = f"the EHR sends consent forms or values whose meaning the node does not know ({count})"
             yield report_condition("consent_forms_unknown", text)
-        if codes := sorted(filterfalse(self._held.conversion_settings.label_of_code, self._held.doubts.codes())):
+        if codes := self._unknown_codes:
             text = f"other hospitals' treatments read no records with these codes: {ascii(codes[:CODES_MAX])[1:-1]}"
             yield report_condition("confidentiality_codes_unknown", text)
         if count := self._count_not_ingested():

@@ -11,7 +11,7 @@ from caretrace.protocol.ids import IdKind
 from tests.support.running_network import RunningNetwork, running_network, until
 from tests.support.store_damage import rows_in
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = pytest.mark.cluster
 
 FOLDERS = ("datakeys", "trade", "vault")
 

@@ -58,7 +58,8 @@ async def add_gout(north, code, **system):
     await north.node.conversions.step()
 
 
-def conditions_of(site):
+async def conditions_of(site):
+    await site.node.ehr.read_unknown_codes()
     return [each.code for each in site.node.ehr.conditions()]
 
 
@@ -87,7 +88,7 @@ async def test_standard_codes_withhold_nothing(north, south):
     await add_gout(north, "PATRPT", system="http://terminology.hl7.org/CodeSystem/v3-ObservationValue")
 
     assert await south.see("901", DIAGNOSIS) == ["Asthma", "Gout", "HTEST", "N", "Normal", "PSY", "R", "VIP"]
-    assert "confidentiality_codes_unknown" not in conditions_of(north)
+    assert "confidentiality_codes_unknown" not in await conditions_of(north)
 
 
 @in_region
@@ -96,12 +97,12 @@ async def test_the_operators_task_outlasts_a_start_and_a_harmless_code_opens_its
     await add_gout(north, "SENS")
     await north.region.settle()
     start(north)
-    assert "confidentiality_codes_unknown" in conditions_of(north)
+    assert "confidentiality_codes_unknown" in await conditions_of(north)
 
     start(north, confidentiality_codes={"sens": "N"})
 
     assert await south.see("901", DIAGNOSIS) == ["Asthma", "Gout"]
-    assert "confidentiality_codes_unknown" not in conditions_of(north)
+    assert "confidentiality_codes_unknown" not in await conditions_of(north)
 
 
 @pytest.mark.parametrize(
@@ -111,13 +112,13 @@ async def test_the_operators_task_outlasts_a_start_and_a_harmless_code_opens_its
 async def test_very_restricted_is_a_task_until_the_operator_confirms_or_lowers_it(north, south, codes, last):
     await admit(north, south)
     await add_gout(north, "V")
-    assert "confidentiality_codes_unknown" in conditions_of(north)
+    assert "confidentiality_codes_unknown" in await conditions_of(north)
 
     start(north, confidentiality_codes=codes)
     await convert_stored(north)
 
     assert await south.see("901", DIAGNOSIS) == ["Asthma", last]
-    assert "confidentiality_codes_unknown" not in conditions_of(north)
+    assert "confidentiality_codes_unknown" not in await conditions_of(north)
 
 
 @pytest.mark.parametrize(("hides_it", "found"), [(True, ["Asthma"]), (False, ["Asthma", "Gout", "Psoriasis"])])
