@@ -135,16 +135,29 @@ OUTAGES = [just_cut_off, back_but_alone, catching_up]
 
 @LONG
 @pytest.mark.parametrize("outage", OUTAGES)
-def test_a_command_and_the_library_revoke_everything_or_say_that_they_have_not(network, outage):
+def test_a_stop_says_that_it_waits_and_then_also_ends_the_consent_that_its_node_lacked(network, outage):
     pia = Patient(network)
     with outage(pia):
         exit_codes = {pia.revoke_by_library(), pia.revoke_by_command()}
 
     # A node that catches up may be through in time.
     assert exit_codes == {Exit.NOT_COMMITTED} or outage is catching_up
-    assert pia.can_ben_read() == (Exit.OK not in exit_codes)
-    assert pia.revoke_by_command() == Exit.OK
-    assert not pia.can_ben_read()
+    until(lambda: not pia.can_ben_read())
+
+
+@LONG
+def test_before_version_9_a_command_and_the_library_revoke_everything_or_say_that_they_have_not(tmp_path):
+    with running_network(tmp_path / "net", "--relay", "--protocol", "8") as network:
+        network.enrol()
+        for outage in OUTAGES:
+            pia = Patient(network)
+            with outage(pia):
+                exit_codes = {pia.revoke_by_library(), pia.revoke_by_command()}
+
+            assert exit_codes == {Exit.NOT_COMMITTED} or outage is catching_up
+            assert pia.can_ben_read() == (Exit.OK not in exit_codes)
+            assert pia.revoke_by_command() == Exit.OK
+            assert not pia.can_ben_read()
 
 
 @pytest.mark.parametrize("outage", [just_cut_off, *(pytest.param(each, marks=LONG) for each in OUTAGES[1:])])
