@@ -62,6 +62,7 @@ def test_a_delegates_take_back_counts_a_day_later_and_their_grant_is_asked_about
         phone.see("#acts")
         phone.press("#let-in")
         choose_hospital(phone, "West Hospital")
+        phone.see("#next")
         phone.connect(is_connected=False)
         share_now(phone)
         phone.see("#waiting", "Not yet in force")
