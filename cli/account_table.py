@@ -10,11 +10,11 @@ from caretrace.client.session import Session
 from cli.account_changes import KnownAccounts
 from cli.import_files import TableInput, read_file_or_sheets, unreadable_file_error
 from cli.summary import format_count
-from node.hospital.access_log.formats import Values, read_table_fields, text_lines
+from node.hospital.access_log.formats import Values, read_table_fields
 from node.hospital.access_log.ingest import InvalidAuditEventError, TableHeaderError, UnreadableInputError
 from node.hospital.sso.account_schemes import AccountScheme
 
-_COLUMNS = {"old": ("old", "old account", "did"), "new": ("new", "new account")}
+_COLUMNS = {"old": "old,old account,did", "new": "new,new account"}
 
 
 def read_account_table(
@@ -58,7 +58,7 @@ def _read_rows(session: Session, file: Path, encoding: str) -> Iterator[tuple[st
     rows = list[Values]()
 
     def take(part: TableInput) -> None:
-        rows.extend(read_table_fields(text_lines(part.read, encoding), _COLUMNS, list(_COLUMNS))[1])
+        rows.extend(read_table_fields(part.read, encoding, _COLUMNS, {}, list(_COLUMNS))[1])
 
     try:
         for note in read_file_or_sheets(file, take):

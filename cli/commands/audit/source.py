@@ -17,13 +17,13 @@ from caretrace.client.errors import Exit, usage_error
 from caretrace.client.session import Session
 from cli.command import CliCommand, CommandResult
 from cli.commands.audit.log_import import format_entry_preview, format_refused_events
-from cli.import_files import files_in, parse_column_options, read_file_or_sheets, unreadable_file_error
+from cli.import_files import TableInput, files_in, parse_column_options, read_file_or_sheets, unreadable_file_error
 from cli.options import encoding_option, with_read_only_session
 from cli.session import home_of_node
 from cli.summary import format_count
 from node.hospital.access_log.days import hospital_time_zone_name
 from node.hospital.access_log.entries import Access
-from node.hospital.access_log.formats import LOG_TITLES, AuditFileReader, read_table_fields, text_lines
+from node.hospital.access_log.formats import LOG_TITLES, AuditFileReader, read_table_fields
 from node.hospital.access_log.ingest import (
     NOT_A_DATE,
     AuditEventIngester,
@@ -114,22 +114,18 @@ def _columns_of(
     file: Path, source: LogSourceSettings, named: Mapping[str, str]
 ) -> dict[LogColumn, str | tuple[str, ...]]:
     """Return the columns of a table; none if the file has FHIR or ATNA events."""
-    titles = {field: [named[field]] if field in named else each.split(",") for field, each in LOG_TITLES.items()}
     headers = list[dict[str, str]]()
+
+    def take_header(part: TableInput) -> None:
+        headers.append(read_table_fields(part.read, source.encoding, LOG_TITLES, named, ("patient", "who"))[0])
+
     try:
         _sample(file, "", source)
     except TableHeaderError:
-        read_file_or_sheets(
-            file,
-            lambda part: headers.append(
-                read_table_fields(text_lines(part.read, source.encoding), titles, ("patient", "who"))[0]
-            ),
-        )
+        read_file_or_sheets(file, take_header)
     if not headers:
         return {}
     found: dict[str, Any] = headers[0]
-    if missing := [title for field, title in named.items() if field not in found]:
-        raise UnreadableInputError(f"the header has no column {missing[0]}")
     if not (time_columns := tuple(found.pop(each) for each in ("date", "time") if each in found)):
         raise UnreadableInputError("no column was recognised for the time", "name it with --column time=TITLE")
     # A title such as "User name" may be the login or the person's name. Without another login, it is the login.

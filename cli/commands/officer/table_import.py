@@ -32,12 +32,8 @@ from cli.session import home_of_node, load_config_file_or_running
 from cli.summary import StatusMark, format_count
 from node.hospital.access_log.anomaly_rules import Employee, ListedPatient, normalise_user_id
 from node.hospital.access_log.days import hospital_time_zone_name
-from node.hospital.access_log.formats import KINDS, TableFormat, TableRow, read_table_fields, text_lines
-from node.hospital.access_log.ingest import (
-    InvalidAuditEventError,
-    TableHeaderError,
-    UnreadableInputError,
-)
+from node.hospital.access_log.formats import KINDS, TableFormat, TableRow, read_table_fields
+from node.hospital.access_log.ingest import InvalidAuditEventError, TableHeaderError, UnreadableInputError
 from node.settings.config import Config, LogSourceSettings
 
 _ROWS_MAX = 2_000_000
@@ -137,16 +133,13 @@ def _read_table(
 ) -> tuple[dict[str, str], dict[str, TableRow], str]:
     """Return the columns, the rows by their place, and notes on sheets and missing columns."""
     named = parse_column_options(columns, kind.titles)
-    titles = {field: [named[field]] if field in named else each.split(",") for field, each in kind.titles.items()}
     rows = dict[str, TableRow]()
     today = datetime.fromtimestamp(time.time(), UTC).date()
     used = dict[str, str]()
     notes = list[str]()
 
     def take(name: str, part: TableInput) -> None:
-        found, read = read_table_fields(text_lines(part.read, source.encoding), titles, kind.required)
-        if missing := [field for field in named if field not in found]:
-            raise TableHeaderError(f"the header has no column {named[missing[0]]}")
+        found, read = read_table_fields(part.read, source.encoding, kind.titles, named, kind.required)
         if not found.keys() & {*kind.one_of}:
             raise TableHeaderError(
                 f"no column was recognised for {' or '.join(kind.one_of)}", "use --column FIELD=TITLE"

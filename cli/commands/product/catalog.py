@@ -21,13 +21,8 @@ from cli.import_files import TableInput, files_in, parse_column_options, read_fi
 from cli.layout import format_fields, format_table
 from cli.options import encoding_option, with_read_only_session
 from cli.summary import format_count
-from node.hospital.access_log.formats import read_table_fields, text_lines
-from node.hospital.access_log.ingest import (
-    InvalidAuditEventError,
-    TableHeaderError,
-    UnreadableInputError,
-    sanitise_text,
-)
+from node.hospital.access_log.formats import read_table_fields
+from node.hospital.access_log.ingest import InvalidAuditEventError, UnreadableInputError, sanitise_text
 
 PRODUCTS_MAX = 200_000
 _REFUSALS_SHOWN_MAX = 20
@@ -108,7 +103,6 @@ class ProductTableReader:
         """Use these titles for some columns, and the usual ones for the others."""
         self._named = named
         self._encoding = encoding
-        self._titles = {field: [named[field]] if field in named else each.split(",") for field, each in _TITLES.items()}
         self.products: dict[str, Product] = {}
         self.columns: dict[str, str] = {}
         self.refusals: list[RejectedRow] = []
@@ -127,9 +121,7 @@ class ProductTableReader:
                 raise unreadable_file_error(file, error) from None
 
     def _read_part(self, name: str, part: TableInput) -> None:
-        columns, rows = read_table_fields(text_lines(part.read, self._encoding), self._titles, ("gtin", "name"))
-        if missing := [title for field, title in self._named.items() if field not in columns]:
-            raise TableHeaderError(f"the header has no column {missing[0]}")
+        columns, rows = read_table_fields(part.read, self._encoding, _TITLES, self._named, ("gtin", "name"))
         self.columns |= columns
         first = dict[str, tuple[str, Product]]()
         disputed = set[str]()

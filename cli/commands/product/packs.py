@@ -41,7 +41,7 @@ from caretrace.protocol import gs1
 from caretrace.protocol.barcodes import exact_readings, read_carrier, read_epc
 from caretrace.protocol.dates import possible_expiries
 from caretrace.protocol.gs1 import Gs1Error
-from caretrace.tables import SEPARATORS, NoHeaderError, TableError, clean_cell, find_table, lines_of
+from caretrace.tables import SEPARATORS, NoHeaderError, Row, TableError, clean_cell, find_table, lines_of
 from caretrace.text import has_undecoded_bytes
 from cli.command import CommandResult, read_text
 from cli.layout import format_fields, printable
@@ -270,11 +270,8 @@ _FORMATTED = re.compile(r"[0-9]+[.,]0{1,2}|[0-9]{1,3}(?:[.,' \xa0\u202f][0-9]{3}
 _AS_TEXT = "format the column as text, enter the numbers again, and save the list"
 
 
-class PackListRow(NamedTuple):
-    """A non-empty line, as its cells."""
-
-    line: int
-    cells: list[str]
+_Serials = dict[int, str]
+"""The serial number, or the barcode, in each line that has one."""
 
 
 class PackList(NamedTuple):
@@ -353,13 +350,13 @@ def _read_file(file: Path, named: Mapping[str, Any], hidden_rows: str | None) ->
     notes: list[str] = []
     lines = _lines_of(file, hidden_rows, notes)
     table = _table(file, lines)
-    rows = _plain_rows(file, lines) if table is None else list(_checked_rows(file, table, named))
+    rows = _plain_rows(file, lines) if table is None else dict(_checked_rows(file, table, named))
     if not rows:
         # Refuse an empty list. Otherwise a recall with an empty file would recall the whole lot.
         raise CareTraceError("list.unreadable", f"{file.name} names no packs", hint="save the list as CSV UTF-8 again")
-    rows = [PackListRow(line, [_serial_in(file, line, text, named)]) for line, (text,) in rows]
+    rows = {line: _serial_in(file, line, text, named) for line, text in rows.items()}
     _refuse_numbers(file, rows)
-    for line, (text,) in rows:
+    for line, text in rows.items():
         if has_undecoded_bytes(text):
             raise _bad_line(file, line, f"{_shown(text)} is not in UTF-8", "correct it, or save the list as CSV UTF-8")
         try:
@@ -368,7 +365,7 @@ def _read_file(file: Path, named: Mapping[str, Any], hidden_rows: str | None) ->
             hint = _AS_TEXT if text.startswith("#") else "correct it, or delete the line"
             raise _bad_line(file, line, f"{_shown(text)} is not a serial number: {error}", hint) from None
     unread = [f"{file.name}: {note}" for note in notes]
-    return PackList([text for _, (text,) in rows], [*unread, *_list_warnings(file, rows, is_table=table is not None)])
+    return PackList([*rows.values()], [*unread, *_list_warnings(file, rows, is_table=table is not None)])
 
 
 def preview_packs(serials: Sequence[str], warnings: Sequence[str], named: Mapping[str, Any]) -> CommandResult:
@@ -405,11 +402,11 @@ def dry_run_result(fields: Mapping[str, Any]) -> CommandResult:
     return CommandResult({"dry_run": True, **fields}, f"{shown}\n\nnothing was changed: this was a dry run")
 
 
-def _table(file: Path, lines: Sequence[str]) -> list[PackListRow] | None:
+def _table(file: Path, lines: Sequence[str]) -> list[Row] | None:
     """Return the rows of a table from its header on; None if no line names a column of serial numbers."""
     try:
         table = find_table(lines, known_columns, lambda columns: "serial" in columns or "barcode" in columns)
-        rows = [PackListRow(line, cells) for line, cells, _ in (table.header, *table.rows()) if any(cells)]
+        rows = [row for row in (table.header, *table.rows()) if any(row.cells)]
     except NoHeaderError:
         return None
     except TableError as error:
@@ -420,16 +417,17 @@ def _table(file: Path, lines: Sequence[str]) -> list[PackListRow] | None:
     return rows
 
 
-def _plain_rows(file: Path, lines: Sequence[str]) -> list[PackListRow]:
+def _plain_rows(file: Path, lines: Sequence[str]) -> _Serials:
     """Return the lines of a list without a header, which has one column."""
-    rows = [PackListRow(number, [text]) for number, line in enumerate(lines, start=1) if (text := clean_cell(line))]
+    rows = {number: text for number, line in enumerate(lines, start=1) if (text := clean_cell(line))}
+    texts = [*rows.values()]
     for delimiter in SEPARATORS:
-        if rows and all(delimiter in text for _, (text,) in rows):
+        if texts and all(delimiter in text for text in texts):
             detail = "this is a table whose first line does not name its columns"
-            raise _bad_line(file, rows[0].line, detail, f"write a first line such as serial{delimiter}lot")
-    if len(rows) > 1 and _is_heading(rows[0].cells[0], [text for _, (text,) in rows[1:]]):
-        detail = f"{rows[0].cells[0]!r} looks like the name of a column"
-        raise _bad_line(file, rows[0].line, detail, "delete the line, or name the column serial")
+            raise _bad_line(file, min(rows), detail, f"write a first line such as serial{delimiter}lot")
+    if len(texts) > 1 and _is_heading(texts[0], texts[1:]):
+        detail = f"{texts[0]!r} looks like the name of a column"
+        raise _bad_line(file, min(rows), detail, "delete the line, or name the column serial")
     return rows
 
 
@@ -444,17 +442,15 @@ def _is_heading(first: str, others: Sequence[str]) -> bool:
     )
 
 
-def _checked_rows(file: Path, table: Sequence[PackListRow], named: Mapping[str, Any]) -> Iterator[PackListRow]:
+def _checked_rows(file: Path, table: Sequence[Row], named: Mapping[str, Any]) -> Iterator[tuple[int, str]]:
     """Yield the serial numbers of a table whose other columns agree with the command line."""
     header = table[0]
-    columns = [
-        (place, column) for place, cell in enumerate(header.cells) if (column := column_meaning(cell)) is not None
-    ]
+    columns = [(place, column) for place, cell in enumerate(header.cells) if (column := column_meaning(cell))]
     serials = [place for place, column in columns if column == "serial"]
     serials = serials or [place for place, column in columns if column == "barcode"]
     if len(serials) > 1:
         raise _bad_line(file, header.line, "two columns are named as serial numbers", "rename or delete one of them")
-    for line, cells in table[1:]:
+    for line, cells, _ in table[1:]:
         if cells == header.cells or all(map(RULE.fullmatch, filter(None, cells))):
             continue  # Printed and pasted tables repeat the column names on every page, and contain drawn lines.
         if any(cells[len(header.cells) :]):
@@ -468,7 +464,7 @@ def _checked_rows(file: Path, table: Sequence[PackListRow], named: Mapping[str, 
         for place, column in columns:
             if column not in ("serial", "barcode") and place < len(cells) and cells[place]:
                 _compare(file, line, column, cells[place], named)
-        yield PackListRow(line, [serial])
+        yield line, serial
 
 
 def _serial_in(file: Path, line: int, text: str, named: Mapping[str, Any]) -> str:
@@ -508,33 +504,33 @@ def _compare(file: Path, line: int, column: str, text: str, named: Mapping[str, 
         raise _bad_line(file, line, f"the GTIN {_shown(text)} is not {named['gtin']}", "make a list for each product")
 
 
-def _refuse_numbers(file: Path, rows: Sequence[PackListRow]) -> None:
+def _refuse_numbers(file: Path, rows: _Serials) -> None:
     """Refuse serial numbers that a spreadsheet treated as quantities, and so rounded or formatted."""
-    for line, (text,) in rows:
+    for line, text in rows.items():
         if ROUNDED.fullmatch(text):
             raise _bad_line(file, line, f"the spreadsheet has rounded {text}, and the serial number is lost", _AS_TEXT)
         if DATED.fullmatch(text):
             raise _bad_line(file, line, f"the spreadsheet has made a date of the serial number: {text}", _AS_TEXT)
-    formatted = [(line, text) for line, (text,) in rows if _FORMATTED.fullmatch(text)]
-    if formatted and len(formatted) + sum(text.isdigit() for _, (text,) in rows) == len(rows):
+    formatted = [(line, text) for line, text in rows.items() if _FORMATTED.fullmatch(text)]
+    if formatted and len(formatted) + sum(text.isdigit() for text in rows.values()) == len(rows):
         line, text = formatted[0]
         raise _bad_line(file, line, f"{text!r} is formatted as a quantity", _AS_TEXT)
-    cut = [text[_EXACT_DIGITS:] for _, (text,) in rows if text.isdigit()]
+    cut = [text[_EXACT_DIGITS:] for text in rows.values() if text.isdigit()]
     # One or two zeros at the end may be chance, so it takes three in all.
     if len(cut) == len(rows) and len("".join(cut)) >= 3 and not "".join(cut).strip("0"):
         detail = f"all digits after the {_EXACT_DIGITS}th are 0: the spreadsheet has rounded them"
-        raise _bad_line(file, rows[0].line, detail, _AS_TEXT)
+        raise _bad_line(file, min(rows), detail, _AS_TEXT)
 
 
-def _list_warnings(file: Path, rows: Sequence[PackListRow], *, is_table: bool) -> Iterator[str]:
+def _list_warnings(file: Path, rows: _Serials, *, is_table: bool) -> Iterator[str]:
     """Yield warnings about possible mistakes, such as numbers of different lengths in a table.
 
     Raises:
         CareTraceError: a table has numbers that seem to have lost zeros.
     """
-    length = max(len(text) for _, (text,) in rows)
-    if all(text.isdigit() for _, (text,) in rows):
-        short = [(line, text) for line, (text,) in rows if len(text) < length]
+    length = max(map(len, rows.values()))
+    if all(text.isdigit() for text in rows.values()):
+        short = [(line, text) for line, text in rows.items() if len(text) < length]
         if short:
             line, text = short[0]
             detail = f"{text} has {len(text)} digits, others have {length}; did a spreadsheet drop zeros in front?"
@@ -543,7 +539,7 @@ def _list_warnings(file: Path, rows: Sequence[PackListRow], *, is_table: bool) -
                 raise _bad_line(file, line, detail, hint)
             yield f"{file.name}, line {line}: {detail}"
     first: dict[str, int] = {}
-    for line, (text,) in rows:
+    for line, text in rows.items():
         if first.setdefault(text, line) != line:
             yield f"{file.name}, line {line}: {text} is also in line {first[text]}"
             return

@@ -166,9 +166,7 @@ def read_event(event: Json, prefixes: Mapping[str, str]) -> AnyEvent:
         typed: AnyEvent = msgspec.convert(_without_extensions(event), AnyEvent, dec_hook=decode_pattern_string)
         _check_namespaces(event, {**prefixes, **PREFIXES})
         check_event(typed)
-    except RecursionError:
-        raise EpcisError("nested too deep") from None
-    except ValueError as error:
+    except (ValueError, RecursionError) as error:
         raise EpcisError(_reason(error)) from None
     return typed
 
