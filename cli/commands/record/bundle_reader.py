@@ -60,7 +60,7 @@ from node.formats.analysis.identity_keys import (
     medication_name_of,
     title_of,
 )
-from node.formats.fhir.elements import R4_TYPES, FhirError, values_at
+from node.formats.fhir.elements import R4_TYPES, FhirError, objects_at, texts_at, values_at
 from node.formats.fhir.file_formats import (
     CDA_ID,
     documents_in_xml,
@@ -318,7 +318,7 @@ def _bundle_or_resources(
     if bundle.entry is None and (wrapped := list(_wrapped(data))):
         notes.append("the file is not FHIR itself; the FHIR resources in it are read, and everything else is left out")
         return _without_bundles(wrapped, notes)
-    if any(isinstance(link, dict) and link.get("relation") == "next" for link in _list(bundle.link)):
+    if "next" in values_at({"link": bundle.link}, "link.relation"):
         notes.append("the file is one page of a longer search result: import the other pages too")
     requests = [entry.request for entry in bundle.entry or () if isinstance(entry.request, dict)]
     deleted = [printable(str(each.get("url"))) for each in requests if each.get("method") == "DELETE"]
@@ -367,10 +367,6 @@ def _entries_in_lines(data: bytes) -> list[RawResource | None]:
     return [_parse_entry(bytes(line)) for line in lines]
 
 
-def _list(value: Any) -> list[Any]:
-    return value if isinstance(value, list) else []
-
-
 def _parse_entry(content: bytes, url: Any = None) -> RawResource | None:
     resource = parse_resource(content)
     if not isinstance(resource, dict):
@@ -380,14 +376,9 @@ def _parse_entry(content: bytes, url: Any = None) -> RawResource | None:
 
 def _warnings(entry: RawResource) -> Iterator[str]:
     """Yield the warnings that a server has added to its own response."""
-    issues = entry.resource.get("issue") if entry.kind == "OperationOutcome" else None
-    if not isinstance(issues, list):
-        return
-    for issue in issues:
-        if isinstance(issue, dict):
-            details = issue.get("details")
-            words = issue.get("diagnostics") or (details.get("text") if isinstance(details, dict) else None)
-            yield f"the server that wrote the file says: {printable(str(words or issue.get('code')))}"
+    for issue in objects_at(entry.resource, "issue") if entry.kind == "OperationOutcome" else ():
+        words = issue.get("diagnostics") or next(values_at(issue, "details.text"), None) or issue.get("code")
+        yield f"the server that wrote the file says: {printable(str(words))}"
 
 
 def _kinds_of(entries: Sequence[RawResource]) -> dict[str, str]:
@@ -575,7 +566,7 @@ def _authors(entries: Sequence[RawResource]) -> dict[str, str]:
         for entry in (each for each in entries if each.kind == kind):
             resource = entry.resource
             person = names.get(str(next(values_at(resource, "practitioner.reference"), "")))
-            titles = [each for each in values_at(resource, "name.prefix") if isinstance(each, str)]
+            titles = texts_at(resource, "name.prefix")
             if name := person or demographics_of([resource]).name:
                 for reference in (entry.url, entry.id and f"{kind}/{entry.id}"):
                     if reference and isinstance(reference, str):
@@ -683,8 +674,8 @@ def _packed(facts: DeduplicationKeys) -> bytes:
 
 def _described(person: dict[str, Any], names: PatientReferenceMatcher) -> str:
     """Describe the patient of a file by name, date of birth and identifiers, as far as it has them."""
-    name = next((each for each in _one_or_many(person.get("name")) if isinstance(each, dict)), {})
-    words = [*map(str, _one_or_many(name.get("given"))), str(name.get("family", "")) or str(name.get("text", ""))]
+    name = next(iter(objects_at(person, "name")), {})
+    words = [*map(str, values_at(name, "given")), str(name.get("family", "")) or str(name.get("text", ""))]
     born = f"born {person['birthDate']}" if person.get("birthDate") else ""
     mrns = (" or " if is_brief() else " ").join(
         sorted({value for _, value in names.identifiers} | names.ids)[:_NUMBERS_SHOWN]
@@ -728,12 +719,7 @@ def _newest(resources: Sequence[ClassifiedResource]) -> list[ClassifiedResource]
 
 def _petname(person: dict[str, Any]) -> str | None:
     """Return the patient's first name that consists of letters only."""
-    for name in _one_or_many(person.get("name")):
-        if isinstance(name, dict):
-            for given in _one_or_many(name.get("given")):
-                if letters := _letters(str(given)):
-                    return letters
-    return None
+    return next(filter(None, (_letters(str(given)) for given in values_at(person, "name.given"))), None)
 
 
 def _letters(text: str) -> str:
@@ -741,19 +727,7 @@ def _letters(text: str) -> str:
 
 
 def _title(resource: dict[str, Any]) -> str:
-    for element in ("code", "medicationCodeableConcept", "vaccineCode", "type"):
-        for concept in _one_or_many(resource.get(element)):
-            if not isinstance(concept, dict):
-                continue
-            codings = [coding for coding in _one_or_many(concept.get("coding")) if isinstance(coding, dict)]
-            text = concept.get("text") or next((c["display"] for c in codings if c.get("display")), None)
-            if text:
-                return str(text)[:60]
+    for concept in objects_at(resource, "code", "medicationCodeableConcept", "vaccineCode", "type"):
+        if text := concept.get("text") or next(filter(None, values_at(concept, "coding.display")), None):
+            return str(text)[:60]
     return (medication_name_of(resource) or "")[:60] or str(resource.get("resourceType", "unknown"))
-
-
-def _one_or_many(value: Any) -> list[Any]:
-    """Return a list, because some servers write a single element without one."""
-    if value is None:
-        return []
-    return value if isinstance(value, list) else [value]

@@ -23,7 +23,7 @@ from node.formats.analysis.identity_keys import (
     to_relative_reference,
     without_version,
 )
-from node.formats.fhir.elements import FhirError, values_at
+from node.formats.fhir.elements import FhirError, objects_at, values_at, walk_objects
 from node.formats.fhir.file_formats import is_markup
 
 INLINED_TYPES = frozenset({"Binary", "Medication"})
@@ -110,8 +110,8 @@ def _link_to_letters(entries: Sequence[ReferenceableResource], done: InlinedReso
 
 def find_inlined_medication(content: bytes, reference: str) -> bytes | None:
     """Return the Medication that was inserted for a reference; None if there is none, or it needs its ingredients."""
-    for each in values_at(_read(content), "contained"):
-        if isinstance(each, dict) and _tag_of(reference) in values_at(each, "meta.tag"):
+    for each in objects_at(_read(content), "contained"):
+        if _tag_of(reference) in values_at(each, "meta.tag"):
             return None if any(name.startswith("#") for _, name in _references(each)) else _written(each)
     return None
 
@@ -171,7 +171,7 @@ class _Parts:
     def insert_files(self, resource: Json, entry: ReferenceableResource) -> list[int]:
         """Put the data of Binaries into the attachments that link to them. Return their positions."""
         used = []
-        for attachment in [each for each in _objects(resource) if isinstance(each.get("url"), str)]:
+        for attachment in [each for _, each in walk_objects(resource) if isinstance(each.get("url"), str)]:
             place = self._find(attachment["url"], entry)
             if place is not None and self._entries[place].type == "Binary":
                 binary = self._resources[place]
@@ -202,7 +202,7 @@ class _Parts:
 
 def _references(resource: Json) -> Iterator[tuple[Json, str]]:
     """Yield each Reference with the name that it uses. A medicine may be named by its identifier alone."""
-    for each in _objects(resource):
+    for _, each in walk_objects(resource):
         if isinstance(each.get("reference"), str):
             yield each, each["reference"]
         if isinstance(medicine := each.get("medicationReference"), dict) and "reference" not in medicine:
@@ -232,16 +232,6 @@ def _tag_of(reference: str) -> Json:
 
 def _meta_of(resource: Json) -> Json:
     return resource["meta"] if isinstance(resource.get("meta"), dict) else {}
-
-
-def _objects(resource: Json) -> Iterator[Json]:
-    within: list[Any] = [resource]
-    for each in within:
-        if isinstance(each, dict):
-            yield each
-            within += each.values()
-        elif isinstance(each, list):
-            within += each
 
 
 def _read(content: bytes) -> Json:

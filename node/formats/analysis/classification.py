@@ -13,7 +13,6 @@ resource says, and replace only a default category or a guessed date.
 """
 
 import re
-from calendar import monthrange
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import date
@@ -28,6 +27,7 @@ from caretrace.protocol.codes import (
     labels_including,
     sensitivities_of,
 )
+from caretrace.protocol.dates import end_of_month
 from caretrace.protocol.record import YEAR_MIN
 from node.formats.analysis.contents import EmbeddedContents, extract_embedded_contents, starts_like_hl7v2
 from node.formats.analysis.sensitive_topics import (
@@ -37,7 +37,7 @@ from node.formats.analysis.sensitive_topics import (
     find_sensitive_topics,
 )
 from node.formats.document_types import LOINC_CATEGORIES, name_of_coding
-from node.formats.fhir.elements import FIRST_DAY, LAST_DAY, R4_TYPES, FhirError, values_at, walk_objects
+from node.formats.fhir.elements import FIRST_DAY, LAST_DAY, R4_TYPES, FhirError, objects_at, values_at, walk_objects
 from node.formats.fhir.file_formats import UNREADABLE, convert_to_r4
 from node.formats.fhir.patient_matching import (
     PatientReferenceMatcher,
@@ -347,8 +347,7 @@ def _label_codings(element: dict[str, Any]) -> Iterator[Any]:
         yield from values_at(element, "meta.security")
     if element.get("resourceType") == "DocumentReference":
         for concept in values_at(element, "securityLabel"):
-            is_concept = isinstance(concept, dict) and "coding" in concept
-            if is_concept:
+            if isinstance(concept, dict) and "coding" in concept:
                 yield from values_at(concept, "coding")
             else:
                 yield concept
@@ -390,6 +389,7 @@ def _missing_attachments(contents: EmbeddedContents) -> Iterator[str]:
 
 
 _NO_DATES = ("Age", "Range", "String")
+_DATE = re.compile(r"([0-9]{4})(?:-([0-9]{2})(?:-([0-9]{2}))?)?")
 
 
 class ClinicalDateRange(NamedTuple):
@@ -484,24 +484,15 @@ def _spans(value: Any, year_max: int) -> Iterator[tuple[str, str]]:
 
 def _days(text: Any, year_max: int) -> tuple[str, str] | None:
     """Return the first and the last day of a year, a month, a day or a moment; a moment counts by its local day."""
-    if not isinstance(text, str) or text[10:11] not in ("", "T", " "):
+    if not isinstance(text, str) or text[10:11] not in ("", "T", " ") or not (found := _DATE.fullmatch(text[:10])):
         return None
-    parts = text[:10].split("-")
-    if [len(part) for part in parts] != [4, 2, 2][: len(parts)] or not all(
-        p.isascii() and p.isdecimal() for p in parts
-    ):
-        return None
-    year, month, day = (*map(int, parts), 0, 0)[:3]
-    if not YEAR_MIN <= year <= year_max:
-        return None
+    year, month, day = found.groups()
     try:
-        first = date(year, month if len(parts) > 1 else 1, day if len(parts) > 2 else 1)
+        first = date(int(year), int(month or 1), int(day or 1))
     except ValueError:
         return None
-    if len(parts) == 3:
-        return first.isoformat(), first.isoformat()
-    last_month = month or 12
-    return first.isoformat(), date(year, last_month, monthrange(year, last_month)[1]).isoformat()
+    last = first if day else end_of_month(first.replace(month=int(month or 12)))
+    return (first.isoformat(), last.isoformat()) if YEAR_MIN <= first.year <= year_max else None
 
 
 # --- Categories -------------------------------------------------------------------------------------------------------
@@ -622,10 +613,9 @@ def _categories_of(resource: dict[str, Any]) -> _Categories:
     """Return all categories of a resource. The sections of a document have categories too."""
     found, guess = _by_codings(resource)
     found |= {name for code in _measured(resource, _SECTIONS) if (name := _BY_LOINC.get(code))}
-    for section in (each for path in ("section", "section.section") for each in values_at(resource, path)):
-        if isinstance(section, dict):
-            types = match_section_types(_measured(section, ("code",)), str(section.get("title", "")))
-            found |= {each.category for each in types if each.category}
+    for section in objects_at(resource, "section", "section.section"):
+        types = match_section_types(_measured(section, ("code",)), str(section.get("title", "")))
+        found |= {each.category for each in types if each.category}
     if (guess or found == {"document"}) and any(map(names_imaging_study, _names(resource))):
         # A document stays one, for patients who exclude documents.
         return _Categories(
@@ -676,31 +666,16 @@ def sort_strictest_first(names: Iterable[str]) -> tuple[str, ...]:
 
 
 def _stated(resource: dict[str, Any]) -> Iterator[str]:
-    for concept in values_at(resource, "category"):
-        yield from _codes(concept)
-        # Some systems give the category as words alone.
-        if isinstance(concept, dict) and "text" in concept:
-            yield str(concept["text"]).replace(" ", "-")
+    yield from _measured(resource, ("category",))
+    # Some systems give the category as words alone.
+    yield from (str(each["text"]).replace(" ", "-") for each in objects_at(resource, "category") if "text" in each)
 
 
 def _measured(resource: dict[str, Any], paths: Iterable[str] = ("code", "type", "component.code")) -> Iterator[str]:
-    for path in paths:
-        for concept in values_at(resource, path):
-            yield from _codes(concept)
+    return (str(each["code"]) for path in paths for each in objects_at(resource, f"{path}.coding") if "code" in each)
 
 
 def _names(resource: dict[str, Any]) -> Iterator[str]:
-    for path in ("code", "type"):
-        for concept in values_at(resource, path):
-            for name in ("text", "coding.display"):
-                yield from map(str, values_at(concept, name) if isinstance(concept, dict) else ())
-            for coding in values_at(concept, "coding") if isinstance(concept, dict) else ():
-                if isinstance(coding, dict):
-                    yield name_of_coding(coding.get("system"), coding.get("code"))
-
-
-def _codes(concept: Any) -> Iterator[str]:
-    if isinstance(concept, dict):
-        for coding in values_at(concept, "coding"):
-            if isinstance(coding, dict) and "code" in coding:
-                yield str(coding["code"])
+    for concept in objects_at(resource, "code", "type"):
+        yield from map(str, (*values_at(concept, "text"), *values_at(concept, "coding.display")))
+        yield from (name_of_coding(each.get("system"), each.get("code")) for each in objects_at(concept, "coding"))

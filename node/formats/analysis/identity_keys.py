@@ -35,7 +35,7 @@ from node.formats.analysis.classification import (
     sort_strictest_first,
 )
 from node.formats.analysis.contents import starts_like_hl7v2
-from node.formats.fhir.elements import values_at
+from node.formats.fhir.elements import objects_at, texts_at, values_at
 from node.formats.fhir.file_formats import CDA_ID, RENDERED_TEXT, is_markup, parse_resource, xml_to_resource
 from node.formats.hl7v2.digest import message_content_digest
 
@@ -472,7 +472,7 @@ def subject_matter_of(resource: Json) -> SubjectMatter:
     """Return what a resource is about, whatever its elements contain."""
     time = _time(resource)
     concept, medicine = _concept(resource)
-    codings = [each for each in values_at(concept, "coding") if isinstance(each, dict)][:NAMES_MAX]
+    codings = objects_at(concept, "coding")[:NAMES_MAX]
     coded = [(str(each.get("system", "")), each["code"]) for each in codings if each.get("code")]
     words = (concept.get("text"), *(each.get("display") for each in codings))
     specimen, site, method = (_place(next(values_at(resource, name), None)) for name in _PLACES)
@@ -671,11 +671,7 @@ def _held(resource: Json) -> Iterator[str]:
             if file := b64decode(data):
                 yield new_content_hasher(file).hexdigest()
     # People and medicines have no time. They are the same in many records.
-    yield from (_digest(_content(each))[0] for each in _contained(resource) if _time(each))
-
-
-def _contained(resource: Json) -> list[Json]:
-    return [each for each in values_at(resource, "contained") if isinstance(each, dict)]
+    yield from (_digest(_content(each))[0] for each in objects_at(resource, "contained") if _time(each))
 
 
 def _digest(value: Json) -> tuple[str, tuple[str, ...]]:
@@ -686,7 +682,7 @@ def _digest(value: Json) -> tuple[str, tuple[str, ...]]:
     """
     said = list[Any]()
     references = list[str]()
-    places = {f"#{each.get('id')}": place for place, each in enumerate(_contained(value))}
+    places = {f"#{each.get('id')}": place for place, each in enumerate(objects_at(value, "contained"))}
     within: list[tuple[str, Any]] = [("", value)]
     for name, listed in within:
         # XML does not tell a list with one item from the item.
@@ -753,7 +749,8 @@ def _concept(resource: Json) -> tuple[Json, str]:
 
 def _contained_medicine(resource: Json) -> Json:
     reference = _object(resource.get("medicationReference")).get("reference")
-    return next((each for each in _contained(resource) if f"#{each.get('id')}" == reference), {}) if reference else {}
+    contained = objects_at(resource, "contained") if reference else []
+    return next((each for each in contained if f"#{each.get('id')}" == reference), {})
 
 
 def _inserted_for(resource: Json) -> Iterator[str]:
@@ -798,7 +795,7 @@ def _place(value: object) -> str:
 
 def _statuses(resource: Json) -> set[str]:
     paths = (path for name in _STATUSES if name in resource for path in (name, f"{name}.coding.code"))
-    return {each.casefold() for path in paths for each in values_at(resource, path) if isinstance(each, str)}
+    return {each.casefold() for each in texts_at(resource, *paths)}
 
 
 def _stage(statuses: set[str]) -> int | None:
@@ -811,7 +808,7 @@ def _stage(statuses: set[str]) -> int | None:
 
 def _replaced(resource: Json) -> Iterator[str]:
     """Yield the names of the documents that a document replaces."""
-    for relation in map(_object, values_at(resource, "relatesTo")):
+    for relation in objects_at(resource, "relatesTo"):
         if relation.get("code") == "replaces":
             target = _object(relation.get("target") or relation.get("targetReference"))
             if isinstance(target.get("reference"), str):
@@ -821,13 +818,14 @@ def _replaced(resource: Json) -> Iterator[str]:
 
 
 def _named(resource: Json, paths: Iterable[str]) -> frozenset[str]:
-    found = (each for path in paths for each in values_at(resource, path) if isinstance(each, str))
-    return frozenset(without_version(each) for each in found if not each.startswith(("#", "data:")))
+    return frozenset(
+        without_version(each) for each in texts_at(resource, *paths) if not each.startswith(("#", "data:"))
+    )
 
 
 def encounter_identifier_queries(resource: Json) -> Iterator[str]:
     """Yield the names of the encounters that a resource names by an identifier, or by a search for one."""
-    for stay in (_object(each) for path in _STAYS for each in values_at(resource, path)):
+    for stay in objects_at(resource, *_STAYS):
         kind = "EpisodeOfCare" if stay.get("type") == "EpisodeOfCare" else "Encounter"
         yield from format_identifier_queries(kind, [stay.get("identifier")])
         if "?identifier=" in (search := str(stay.get("reference"))):

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from node.formats.analysis.contents import extract_embedded_contents
-from node.formats.fhir.elements import values_at
+from node.formats.fhir.elements import objects_at, values_at
 from node.formats.fhir.extensions import DERIVED_SYSTEM, UNCONVERTED
 from node.formats.fhir.file_formats import CDA_ID, UNREADABLE, convert_to_r4
 from node.formats.fhir.search import CATEGORY_OF, DATES, DOCUMENT
@@ -40,8 +40,7 @@ def possible_embedded_types(
         return frozenset()
     if contents.faults or resource is UNREADABLE:
         return ALL_KINDS
-    is_current = resource.get("status") == "current"
-    extensions = (each for each in values_at(resource, "extension") if is_current and isinstance(each, dict))
+    extensions = objects_at(resource, "extension") if resource.get("status") == "current" else []
     found = {str(each.get("valueCode")) for each in extensions if each.get("url") == UNCONVERTED}
     for _, each in (*contents.own, *contents.attached):
         kind = convert_to_r4(each)["resourceType"] if isinstance(each.get("resourceType"), str) else ""
@@ -54,7 +53,7 @@ def possible_embedded_types(
 
 def _in_sections(document: dict[str, Any], is_fact: IsFact | None) -> Iterator[str]:
     """Yield what the sections of a document hold. The entries of an unknown section of CDA may be anything."""
-    for section in (each for each in values_at(document, "section") if isinstance(each, dict)):
+    for section in objects_at(document, "section"):
         if is_fact and _is_imported(section, is_fact):
             continue
         known = match_section_types(values_at(section, "code.coding.code"), str(section.get("title", "")))
@@ -70,7 +69,7 @@ def _is_imported(section: dict[str, Any], is_fact: IsFact) -> bool:
     for each in within:
         entries = [*values_at(each, "entry")]
         records = [name for name in values_at(each, "entry.reference") if is_fact(str(name))]
-        subsections = [below for below in values_at(each, "section") if isinstance(below, dict)]
+        subsections = objects_at(each, "section")
         if len(records) < len(entries) or not (entries or subsections or "emptyReason" in each):
             return False
         within += subsections

@@ -5,7 +5,7 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
-from node.formats.fhir.elements import values_at
+from node.formats.fhir.elements import objects_at, values_at
 from node.formats.fhir.file_formats import CDA_TIME
 
 _SYSTEMS = {"urn:oid:2.16.840.1.113883.6.1": "http://loinc.org", "urn:oid:": ""}
@@ -18,9 +18,7 @@ def read_document_header(resource: dict[str, Any]) -> dict[str, Any]:
     """Return elements of a DocumentReference for what ``cda_to_composition`` has made; none for anything else."""
     if (written := next(values_at(resource, f"meta.{CDA_TIME}"), None)) is None:
         return {}
-    codings = [
-        _in_fhir(each) for each in values_at(resource, "type.coding") if isinstance(each, dict) and each.get("code")
-    ]
+    codings = [_in_fhir(each) for each in objects_at(resource, "type.coding") if each.get("code")]
     header = {
         "type": codings and {"coding": codings},
         "description": " ".join(str(resource.get("title", "")).split())[:_TITLE_CHARACTERS_MAX],

@@ -84,9 +84,14 @@ def values_at(resource: dict[str, Any], path: str) -> Iterator[Any]:
     return iter(found)
 
 
-def objects_at(resource: dict[str, Any], path: str) -> list[dict[str, Any]]:
-    """Return those of the ``values_at`` a path that are objects."""
-    return [each for each in values_at(resource, path) if isinstance(each, dict)]
+def objects_at(resource: dict[str, Any], *paths: str) -> list[dict[str, Any]]:
+    """Return those of the ``values_at`` some paths that are objects."""
+    return [each for path in paths for each in values_at(resource, path) if isinstance(each, dict)]
+
+
+def texts_at(resource: dict[str, Any], *paths: str) -> list[str]:
+    """Return those of the ``values_at`` some paths that are texts."""
+    return [each for path in paths for each in values_at(resource, path) if isinstance(each, str)]
 
 
 @lru_cache(maxsize=4096)

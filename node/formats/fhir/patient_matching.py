@@ -31,7 +31,7 @@ from urllib.parse import unquote
 import msgspec
 
 from caretrace.protocol.dates import possible_days, without_clock
-from node.formats.fhir.elements import R4_TYPES, FhirError, values_at
+from node.formats.fhir.elements import R4_TYPES, FhirError, objects_at, texts_at, values_at
 from node.formats.fhir.mrn import Mrn, is_resource_id
 
 # --- Whom a resource is about -----------------------------------------------------------------------------------------
@@ -90,8 +90,8 @@ class PatientReferenceMatcher:
         urls = set(self.urls)
         identifiers = set(self.identifiers)
         entries = dict(self.entries)
-        for entry in values_at(bundle, "entry"):
-            resource = entry.get("resource") if isinstance(entry, dict) else None
+        for entry in objects_at(bundle, "entry"):
+            resource = entry.get("resource")
             if not isinstance(resource, dict):
                 continue
             url = str(entry.get("fullUrl", ""))
@@ -144,7 +144,7 @@ class PatientReferenceMatcher:
 
 def identifier_pairs_of(person: dict[str, Any]) -> frozenset[tuple[str, str]]:
     """Return system and value of each of a Patient's identifiers."""
-    found = [each for each in values_at(person, "identifier") if isinstance(each, dict) and "value" in each]
+    found = [each for each in objects_at(person, "identifier") if "value" in each]
     return frozenset((str(each.get("system", "")), str(each["value"])) for each in found)
 
 
@@ -153,8 +153,7 @@ def non_unique_identifiers(person: dict[str, Any]) -> frozenset[tuple[str, str]]
 
     Return none if the Patient has no other identifier: then its system uses them for patients.
     """
-    listed = [each for each in values_at(person, "identifier") if isinstance(each, dict)]
-    shared = identifier_pairs_of({"identifier": [each for each in listed if _is_shared(each)]})
+    shared = identifier_pairs_of({"identifier": [*filter(_is_shared, objects_at(person, "identifier"))]})
     others = (
         f"{system}|{value}" for system, value in identifier_pairs_of(person) - shared if not value.startswith("did:")
     )
@@ -176,9 +175,8 @@ def is_placeholder_identifier(identifier: str) -> bool:
 
 def merge_links_of(person: dict[str, Any]) -> list[dict[str, Any]]:
     """Return the References to the Patients that a Patient replaces, or is replaced by. They are one person."""
-    links = [each for each in values_at(person, "link") if isinstance(each, dict)]
-    merges = [each for each in links if each.get("type") in ("replaces", "replaced-by")]
-    return [other for each in merges for other in values_at(each, "other") if isinstance(other, dict)]
+    merges = [each for each in objects_at(person, "link") if each.get("type") in ("replaces", "replaced-by")]
+    return [other for each in merges for other in objects_at(each, "other")]
 
 
 def merged_identifiers(person: dict[str, Any]) -> frozenset[tuple[str, str]]:
@@ -224,7 +222,7 @@ def group_same_people(patients: Sequence[tuple[dict[str, Any], Collection[str]]]
 
 def contained_resources_by_id(resource: dict[str, Any]) -> dict[str, dict[str, Any]]:
     """Return a resource's contained resources by id."""
-    return {str(each.get("id")): each for each in values_at(resource, "contained") if isinstance(each, dict)}
+    return {str(each.get("id")): each for each in objects_at(resource, "contained")}
 
 
 def require_subject(
@@ -273,7 +271,7 @@ def patient_identifiers_in(resource: dict[str, Any]) -> tuple[str, ...]:
     within = [resource]
     for each in within:
         if each.get("resourceType") == "Bundle":
-            within += [value for value in values_at(each, "entry.resource") if isinstance(value, dict)]
+            within += objects_at(each, "entry.resource")
         people = [each] if each.get("resourceType") == "Patient" else []
         found |= {f"|{person['id']}": None for person in people if "id" in person}
         contained = contained_resources_by_id(each)
@@ -298,12 +296,7 @@ def patients_in(resource: dict[str, Any]) -> Iterator[dict[str, Any]]:
     """Yield the Patients that a resource contains, also as entries of a Bundle."""
     within = [resource]
     for each in within:
-        within += [
-            value
-            for path in ("contained", "entry.resource")
-            for value in values_at(each, path)
-            if isinstance(value, dict)
-        ]
+        within += objects_at(each, "contained", "entry.resource")
         if each.get("resourceType") == "Patient":
             yield each
 
@@ -404,7 +397,7 @@ def traits_of(people: Iterable[dict[str, Any]]) -> IdentityTraits:
     """Return the traits of Patient resources that are all about one person."""
     found = IdentityTraits()
     for person in people:
-        names = [name for each in values_at(person, "name") if isinstance(each, dict) for name in _names(each)]
+        names = [name for each in objects_at(person, "name") for name in _names(each)]
         date = _DATE.match(str(person.get("birthDate", "")).strip())
         parts = [part for part in date.groups() if part and int(part)] if date else []
         birth = tuple("-".join(parts[: length + 1]) for length in range(len(parts)))
@@ -447,7 +440,7 @@ def _names(name: dict[str, Any]) -> list[NameTokens]:
 
 
 def _words(name: dict[str, Any], element: str) -> list[str]:
-    return name_tokens(" ".join(each for each in values_at(name, element) if isinstance(each, str)))
+    return name_tokens(" ".join(texts_at(name, element)))
 
 
 def name_tokens(text: str) -> list[str]:
@@ -612,12 +605,12 @@ def sanitise_text(text: str) -> str:
 
 def demographics_of(people: Sequence[dict[str, Any]]) -> Demographics:
     """Return what Patient resources say of one person. The first resource counts most."""
-    names = _current_first((each for person in people for each in values_at(person, "name")), _USES)
+    names = _current_first((each for person in people for each in objects_at(person, "name")), _USES)
     parts = [(_text(each, "given"), _text(each, "family")) for each in names]
     parts = [each if any(each) else ("", _text(name, "text")) for name, each in zip(names, parts, strict=True)]
     given, family = next(filter(any, parts), ("", ""))
     births = (_BORN.match(re.sub(r"\A(\d{4})(\d\d)(\d\d)", r"\1-\2-\3", _text(each, "birthDate"))) for each in people)
-    addresses = (each for person in people for each in values_at(person, "address"))
+    addresses = (each for person in people for each in objects_at(person, "address"))
     # The desk asks people where they live, so a PO box comes after a street.
     physical_first = sorted(addresses, key=lambda each: "postal" in values_at(each, "type"))
     places = _current_first(physical_first, ("home", None))
@@ -643,7 +636,7 @@ def _updated_contacts(old: Sequence[PhoneContact], new: Sequence[PhoneContact]) 
 def _phone_contacts(person: dict[str, Any]) -> tuple[PhoneContact, ...]:
     """Return two of a Patient's current numbers, and one for each current contact person."""
     found = [PhoneContact(phone) for phone in _phone_numbers(person)[:2]]
-    for kin in filter(_is_current, values_at(person, "contact")):
+    for kin in filter(_is_current, objects_at(person, "contact")):
         name = _text(kin, "name.text") or _text(kin, "name.given", "name.family") or _text(kin, "organization.display")
         relationship = _text(kin, "relationship.text") or _text(kin, "relationship.coding.display")
         found += [PhoneContact(phone, name, relationship or "contact") for phone in _phone_numbers(kin)[:1]]
@@ -651,13 +644,13 @@ def _phone_contacts(person: dict[str, Any]) -> tuple[PhoneContact, ...]:
 
 
 def _phone_numbers(holder: dict[str, Any]) -> list[str]:
-    points = _current_first(filter(_is_current, values_at(holder, "telecom")), ("mobile", "home", None))
+    points = _current_first(filter(_is_current, objects_at(holder, "telecom")), ("mobile", "home", None))
     numbers = (_text(each, "value").removeprefix("tel:") for each in points if each.get("system") in ("phone", "sms"))
     return [*dict.fromkeys(filter(None, numbers))]
 
 
-def _is_current(element: object) -> bool:
-    return isinstance(element, dict) and element.get("use") != "old" and not _text(element, "period.end")
+def _is_current(element: dict[str, Any]) -> bool:
+    return element.get("use") != "old" and not _text(element, "period.end")
 
 
 def _death(person: dict[str, Any]) -> str:
@@ -666,16 +659,16 @@ def _death(person: dict[str, Any]) -> str:
     return {"true": "yes", "false": "no"}.get(str(person.get("deceasedBoolean")).lower(), "")
 
 
-def _current_first(found: Iterable[Any], uses: Sequence[str | None]) -> list[dict[str, Any]]:
+def _current_first(found: Iterable[dict[str, Any]], uses: Sequence[str | None]) -> list[dict[str, Any]]:
     def rank(each: dict[str, Any]) -> tuple[bool, int]:
         use = each.get("use")
         return bool(_text(each, "period.end")), uses.index(use) if use in uses else len(uses)
 
-    return sorted((each for each in found if isinstance(each, dict)), key=rank)
+    return sorted(found, key=rank)
 
 
 def _text(element: dict[str, Any], *paths: str) -> str:
-    return sanitise_text(" ".join(each for path in paths for each in values_at(element, path) if isinstance(each, str)))
+    return sanitise_text(" ".join(texts_at(element, *paths)))
 
 
 def _address(place: dict[str, Any]) -> str:

@@ -23,7 +23,7 @@ from typing import Any, Literal
 import msgspec
 
 from node.formats.fhir.consent_forms import NO_FORMS, ConsentForms
-from node.formats.fhir.elements import values_at
+from node.formats.fhir.elements import objects_at, texts_at, values_at
 
 Reading = Literal["opt-out", "opt-in", "ended", "task", "undecided", "unrelated", "unknown", "missing"]
 """``opt-out`` and ``opt-in`` are about all sharing. With ``ended``, the source refuses nothing, or no longer does.
@@ -273,14 +273,13 @@ def _covers_all(consent: dict[str, Any], today: date, ignores_actors: bool) -> b
 
 
 def _provisions(parent: dict[str, Any]) -> Iterator[dict[str, Any]]:
-    for provision in values_at(parent, "provision"):
-        if isinstance(provision, dict):
-            yield provision
-            yield from _provisions(provision)
+    for provision in objects_at(parent, "provision"):
+        yield provision
+        yield from _provisions(provision)
 
 
 def _codes(element: dict[str, Any], path: str) -> set[str]:
-    return {value for value in values_at(element, path) if isinstance(value, str)}
+    return set(texts_at(element, path))
 
 
 def choice_in_con_segment(segment: ConSegment, forms: ConsentForms = NO_FORMS) -> PrivacyChoice | None:

@@ -7,7 +7,7 @@ from enum import Enum
 from math import inf
 from typing import Any, NamedTuple, Self
 
-from node.formats.fhir.elements import R4_TYPES, FhirError, parse_span_ms, values_at
+from node.formats.fhir.elements import R4_TYPES, FhirError, objects_at, parse_span_ms, values_at
 from node.formats.fhir.extensions import ALSO_SENT, DERIVED_SYSTEM, EXCERPT_SYSTEM, SENDER_SYSTEM
 from node.summary_definition import GENERAL_CODE_PATTERN, ONGOING_STAY_STATUSES, STAY_CLASSES
 
@@ -149,7 +149,7 @@ class SummaryEntry(NamedTuple):
 
     def objects(self, *paths: str) -> list[Json]:
         """Return the complex values at some paths."""
-        return [each for path in paths for each in values_at(self.resource, path) if isinstance(each, dict)]
+        return objects_at(self.resource, *paths)
 
     def specific_codes(self, *paths: str) -> set[str]:
         """Return the codings at some paths that say what something is, each as ``system|code``."""
@@ -168,7 +168,7 @@ class SummaryEntry(NamedTuple):
         """Return the parts of an extension by their names; None if neither the resource nor its ``meta`` has it."""
         for each in self.objects("extension", "meta.extension"):
             if each.get("url") == url:
-                return {str(part.get("url")): part for part in values_at(each, "extension") if isinstance(part, dict)}
+                return {str(part.get("url")): part for part in objects_at(each, "extension")}
         return None
 
     def names_stay(self, stay: "SummaryEntry") -> bool:

@@ -6,7 +6,7 @@ It compares what is written, and knows no brands. A shared word is not enough: s
 import re
 from typing import Any
 
-from node.formats.fhir.elements import values_at
+from node.formats.fhir.elements import texts_at
 from node.hospital.supply_chain.labels import normalise_lot
 from node.summary_definition import PRODUCT_FAMILIES, SALTS
 
@@ -48,5 +48,4 @@ def _words(text: str) -> list[str]:
 
 
 def _texts(resource: dict[str, Any], paths: tuple[str, ...]) -> list[str]:
-    values = (value for path in paths for place in (path, f"contained.{path}") for value in values_at(resource, place))
-    return [value for value in values if isinstance(value, str)]
+    return [text for path in paths for text in texts_at(resource, path, f"contained.{path}")]

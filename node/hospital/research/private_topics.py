@@ -8,9 +8,9 @@ from typing import Any
 
 from caretrace.clinical.code_names import code_display_name
 from caretrace.clinical.codes import SYSTEMS, canonical_code_system, normalise_code
-from caretrace.clinical.extracts import CODED_BY, Resource, values_at_paths
+from caretrace.clinical.extracts import CODED_BY, Resource
 from node.formats.analysis.sensitive_topics import find_sensitive_topics
-from node.formats.fhir.elements import values_at
+from node.formats.fhir.elements import objects_at
 from node.hospital.research.deidentify import with_contained_medication_code
 
 _CONCEPTS = (*CODED_BY, "valueCodeableConcept", "conclusionCode", "component.code", "component.valueCodeableConcept")
@@ -18,14 +18,12 @@ _CONCEPTS = (*CODED_BY, "valueCodeableConcept", "conclusionCode", "component.cod
 
 def has_unclassifiable_code(source: Resource) -> bool:
     """Tell whether a resource has a code without a name, of which no table says that it is harmless."""
-    concepts = (
-        each for each in values_at_paths(with_contained_medication_code(source), *_CONCEPTS) if isinstance(each, dict)
-    )
+    concepts = objects_at(with_contained_medication_code(source), *_CONCEPTS)
     return not all(map(_is_judged, concepts))
 
 
 def _is_judged(concept: Resource) -> bool:
-    codings = [each for each in values_at(concept, "coding") if isinstance(each, dict)]
+    codings = objects_at(concept, "coding")
     names = (concept.get("text"), *(each.get("display") for each in codings))
     codes = {str(each.get("code")).casefold() for each in codings}
     # Some systems repeat the code as its name.

@@ -38,7 +38,7 @@ from caretrace.protocol.codes import CATEGORIES
 from caretrace.text import EncodingError, decode_text
 from node.formats.analysis.bundles import INLINED_TYPES
 from node.formats.analysis.classification import PEOPLE_AND_PLACES
-from node.formats.analysis.identity_keys import references_and_urls_in, to_relative_reference, without_version
+from node.formats.analysis.identity_keys import to_relative_reference, without_version
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX
 from node.formats.fhir.patient_matching import sanitise_text, subject_references_of
@@ -51,6 +51,7 @@ from node.hospital.ehr.fhir.client import (
     EhrResponse,
     EhrTransientError,
     decode_ehr_response,
+    referenced_resource_ids,
 )
 from node.hospital.ehr.fhir.outcomes import issue_message, issues_of, may_have_missing_results
 from node.hospital.ehr.fhir.patients import EhrPerson
@@ -323,10 +324,7 @@ class BulkExportFileIndex:
                 if each not in parcel and (content := self.content(each)):
                     parcel[each] = content
                     size_bytes += len(content)
-                    referred = (
-                        to_relative_reference(address).removeprefix("/") for address in references_and_urls_in(content)
-                    )
-                    waiting += [part for part in referred if part.partition("/")[0] in INLINED_TYPES]
+                    waiting += referenced_resource_ids("", content, INLINED_TYPES)
         yield parcel
 
     def _rows(self, query: str, *values: object) -> sqlite3.Cursor:

@@ -41,7 +41,7 @@ from caretrace.operations.source import RESOURCE_NAME
 from caretrace.text import EncodingError, decode_text
 from node import http_client
 from node.formats.analysis.identity_keys import references_and_urls_in, to_relative_reference
-from node.formats.fhir.elements import values_at
+from node.formats.fhir.elements import objects_at, values_at
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX
 from node.formats.fhir.mrn import Mrn
 from node.formats.fhir.patient_matching import sanitise_text
@@ -380,8 +380,7 @@ class EhrClient:
         of_all_types = {*map(str, values_at(statement, "rest.searchParam.name"))}
         offered = {
             str(each.get("type")): of_all_types.union(map(str, values_at(each, "searchParam.name")))
-            for each in values_at(statement, "rest.resource")
-            if isinstance(each, dict)
+            for each in objects_at(statement, "rest.resource")
         }
         self._offered = offered if "Patient" in offered else {}
 

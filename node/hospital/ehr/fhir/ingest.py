@@ -42,7 +42,7 @@ from node.formats.analysis.identity_keys import (
     inherit_classifications,
     medication_name_of,
 )
-from node.formats.fhir.elements import FhirError, values_at
+from node.formats.fhir.elements import FhirError, objects_at
 from node.formats.fhir.file_formats import parse_resource, read_file_as_resource
 from node.formats.fhir.patient_matching import PatientReferenceMatcher, subject_references_of
 from node.formats.fhir.search import DOCUMENT
@@ -489,8 +489,8 @@ def _count_spare_formats(resource: dict[str, Any]) -> int:
 
     By FHIR, they all show the same document. Several of one format may be its pages, so each of those is needed.
     """
-    attachments = [*values_at(resource, "content.attachment"), *values_at(resource, "presentedForm")]
-    formats = [(str(each.get("contentType", "")), each.get("data")) for each in attachments if isinstance(each, dict)]
+    attachments = objects_at(resource, "content.attachment", "presentedForm")
+    formats = [(str(each.get("contentType", "")), each.get("data")) for each in attachments]
     missing = [name for name, data in formats if not data]
     has_arrived = {name for name, _ in formats} - {*missing}
     # A PDF does not make up for a C-CDA, because it yields no facts.
@@ -500,9 +500,7 @@ def _count_spare_formats(resource: dict[str, Any]) -> int:
 def _may_be_ccda(document: bytes) -> bool:
     """Tell whether a DocumentReference may have a C-CDA, unlike a scan or a text."""
     try:
-        attachments = [
-            each for each in values_at(parse_resource(document), "content.attachment") if isinstance(each, dict)
-        ]
+        attachments = objects_at(parse_resource(document), "content.attachment")
     except (FhirError, ValueError, RecursionError):
         return True
     return any(_may_be_ccda_type(str(each.get("contentType", ""))) for each in attachments)

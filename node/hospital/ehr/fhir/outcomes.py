@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
-from node.formats.fhir.elements import values_at
+from node.formats.fhir.elements import objects_at, texts_at
 from node.formats.fhir.patient_matching import sanitise_text
 
 MESSAGES_MAX = 3
@@ -23,8 +23,7 @@ Json = dict[str, Any]
 
 def issues_of(outcome: Json) -> list[Json]:
     """Return the issues of an OperationOutcome, the errors first."""
-    issues = [each for each in values_at(outcome, "issue") if isinstance(each, dict)]
-    return sorted(issues, key=lambda each: not is_error_issue(each))
+    return sorted(objects_at(outcome, "issue"), key=lambda each: not is_error_issue(each))
 
 
 def is_error_issue(issue: Json) -> bool:
@@ -57,7 +56,7 @@ def reports_restricted_patient(issue: Json) -> bool:
 
 
 def _epic_codes(issue: Json) -> set[str]:
-    codings = (each for each in values_at(issue, "details.coding") if isinstance(each, dict))
+    codings = objects_at(issue, "details.coding")
     return {str(each.get("code")) for each in codings if str(each.get("system")).endswith(_EPIC_SYSTEM)}
 
 
@@ -76,4 +75,4 @@ def format_error_suffix(response: Json) -> str:
 
 
 def _texts(element: Json, *paths: str) -> Iterator[str]:
-    return (each for path in paths for each in values_at(element, path) if isinstance(each, str) and each)
+    return filter(None, texts_at(element, *paths))

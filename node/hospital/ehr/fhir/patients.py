@@ -11,7 +11,7 @@ from itertools import chain
 from typing import Any, NamedTuple
 
 from node.formats.analysis.identity_keys import to_relative_reference, without_version
-from node.formats.fhir.elements import FhirError, values_at
+from node.formats.fhir.elements import FhirError, objects_at, values_at
 from node.formats.fhir.file_formats import parse_resource
 from node.formats.fhir.mrn import Mrn
 from node.formats.fhir.patient_matching import (
@@ -68,7 +68,7 @@ class EhrPerson(NamedTuple):
     def mrns(self, system: str) -> list[str]:
         """Return the person's MRNs, as ``system|value``: first those that are in use."""
         current = sorted(self.resources, key=is_replaced)
-        listed = [each for one in current for each in values_at(one, "identifier") if isinstance(each, dict)]
+        listed = [each for one in current for each in objects_at(one, "identifier")]
         listed.sort(key=lambda each: each.get("use") == "old")
         found = (f"{system}|{each['value']}" for each in listed if each.get("system") == system and "value" in each)
         return [each for each in dict.fromkeys(found) if not is_placeholder_identifier(each)]
@@ -241,7 +241,7 @@ def _parsed(content: bytes) -> Json:
 
 
 def _linked(patient: Json, kind: str) -> Iterable[str]:
-    links = (each for each in values_at(patient, "link") if isinstance(each, dict) and each.get("type") == kind)
+    links = (each for each in objects_at(patient, "link") if each.get("type") == kind)
     names = (
         to_relative_reference(without_version(str(name)))
         for each in links
