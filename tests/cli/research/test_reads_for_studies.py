@@ -69,7 +69,7 @@ def reading(request, tmp_path_factory):
 
 @pytest.fixture
 def old_custodian(monkeypatch):
-    """Custodians release keys to studies, as 0.5.0 does. tests/compatibility has the real program."""
+    """Custodians release keys to studies, as 0.5.0 does."""
     permitted = PermitChecker.require_permitted
     monkeypatch.setattr(PermitChecker, "require_permitted", lambda *given, **_: permitted(*given, is_view=True))
 
@@ -117,20 +117,14 @@ def test_a_prescription_has_the_code_of_a_medicine_that_is_a_record_of_its_own(r
 
 @pytest.mark.usefixtures("old_custodian")
 @pytest.mark.parametrize("reading", [3], indirect=True, ids=["the last version of 0.5.0"])
-def test_the_command_builds_the_view_and_warns_if_the_custodian_is_older(reading):
-    words = f"record get {reading.record} --study {reading.study} --out {reading.out} --as ren --node south"
-
-    done = reading.network.run(*words.split())
-
+def test_the_command_writes_only_the_view_even_if_the_custodian_would_release_the_key(reading):
+    assert reading.get()["checked_by"] == "custodian"
     assert reading.is_view()
-    assert "the custodian runs CareTrace 0.5.0 or older" in done.stderr
-    assert reading.get(reading.letter(), exit_code=4)["code"] == "study.no_view"
-    assert not [each for each in reading.network.folder.iterdir() if each.name.startswith((".r-", "out."))]
 
 
 @pytest.mark.usefixtures("old_custodian")
 @pytest.mark.parametrize("reading", [3], indirect=True, ids=["the last version of 0.5.0"])
-def test_a_node_passes_no_key_for_a_study_to_a_gateway_a_page_or_an_older_command(reading):
+def test_a_node_passes_on_no_key_for_a_study_before_version_4(reading):
     access = IdKind.ACCESS.parse(reading.get()["access"])
     reader = reading.network.nodes["south"].record_fetcher
 

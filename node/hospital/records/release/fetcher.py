@@ -212,10 +212,8 @@ class RecordFetcher:
         elif member not in self._silent_since_ms:
             await service.try_request(context.peers, member, announced)
 
-    async def fetch_key(self, access_id: bytes, *, builds_view: bool = False) -> ReleasedKey:
+    async def fetch_key(self, access_id: bytes) -> ReleasedKey:
         """Return the record's key, wrapped for the reader of an access.
-
-        Custodians of 0.5.0 give a study the key. It is passed on only to a client that ``builds_view`` itself.
 
         Attack: a custodian sends a key without recording the read on the ledger, as a favour. The node logs this, and
         does not pass the key on.
@@ -225,13 +223,12 @@ class RecordFetcher:
             CustodianUnreachableError: the custodian does not answer.
         """
         permit, holders = self._find_permit(access_id)
-        if not builds_view:
-            self._refuse_key_for_study(permit)
+        self._refuse_key_for_study(permit)
         request = RecordKeyRequest(access_id, permit.height)
         return await self._from_any(holders, lambda member: self._key_from(member, request))
 
     def _refuse_key_for_study(self, permit: AccessEntry) -> None:
-        # From that version on, no custodian runs 0.5.0, and each decides itself which study gets names.
+        # Custodians of 0.5.0 give every study the key. From that version on, each decides which study gets names.
         if permit.study is not None and version_in_force(self._context.state) < EXPORT_SINCE:
             raise deidentified_only_error()
 

@@ -190,7 +190,7 @@ class KeyReleaseService:
         try:
             return await release(peer, request)
         except ReleaseRefusedError as error:
-            # A study's wallet asks for the ciphertext first, because older custodians have no views.
+            # A study's wallet asks for the ciphertext first, because the patient may have agreed to names.
             if error.code != VIEW_ONLY:
                 log.warning("withheld from %s, who asked for access %s: %s", peer, request.access.hex(), error.code)
             return to_peer_refusal(error)
