@@ -658,10 +658,7 @@ def _read_classes(elements: Sequence[StrictElementReader], *, is_permit: bool) -
 
     A denial of a type excludes its whole category. A permit for it needs a category that holds nothing else.
     """
-    codings: list[tuple[StrictElementReader, tuple[str, str]]] = []
-    for element in elements:
-        with element.collecting():
-            codings.append((element, _read_coding(element)))
+    codings = _read_each(elements, lambda element: (element, _read_coding(element)))
     types = {code for _, (system, code) in codings if system == RESOURCE_TYPES}
     found: list[str] = []
     for element, code in codings:
@@ -689,13 +686,7 @@ def _actors(provision: Provision) -> Iterator[tuple[str, str]]:
 
 
 def _read_actors(elements: Sequence[StrictElementReader], names: LedgerNameMapper) -> dict[str, tuple[Any, ...]]:
-    found: dict[str, list[Any]] = {
-        "practitioners": [],
-        "members": [],
-        "roles": [],
-        "care_teams": [],
-        "studies": [],
-    }
+    found: dict[str, list[Any]] = {kind: [] for kind in _ACTORS}
     for element in elements:
         name = ""
         with element.collecting():

@@ -41,7 +41,7 @@ from caretrace.keys.encryption import BlobError, decrypt_stream
 from node.formats.analysis.identity_keys import RECORD_URN
 from node.formats.analysis.unsearchable import ALL_KINDS, possible_embedded_types
 from node.formats.fhir.document_headers import read_document_header
-from node.formats.fhir.elements import FhirError, values_at
+from node.formats.fhir.elements import FhirError, objects_at, values_at
 from node.formats.fhir.extensions import DERIVED_SYSTEM, EXCERPT_SYSTEM
 from node.formats.fhir.file_formats import is_markup, read_file_as_resource, xml_to_resource
 from node.formats.fhir.r4_conversion import PARTLY_CONVERTED, express_in_r4
@@ -94,7 +94,6 @@ from node.servers.gateway.requests import (
     Resource,
     fhir_response,
     in_thread_if_large,
-    objects_in_element,
     parse_request_resource,
     untyped_record_references,
     version_headers,
@@ -433,8 +432,8 @@ async def _resource_in(request: FhirRequest, content: RecordContent) -> Resource
 def _link_to_images(study: Resource, base: str) -> None:
     """Give the DocumentReference of a DICOM study the address of its original."""
     original = str(next(values_at(study, "meta.source"), "")).removeprefix(RECORD_URN)
-    for attachment in values_at(study, "content.attachment"):
-        if isinstance(attachment, dict) and RECORD_ID.fullmatch(original):
+    for attachment in objects_at(study, "content.attachment"):
+        if RECORD_ID.fullmatch(original):
             attachment["url"] = f"{base}/Binary/{original}"
 
 
@@ -508,14 +507,12 @@ def _shown(
     request: FhirRequest, stored: Resource, record: ReadRecord, patient: LocalPatient, kinds: Mapping[str, str]
 ) -> Resource:
     """Return a stored resource as this server shows it: with its ids, versions, patient and references."""
-    meta: Json = {**next(iter(objects_in_element(stored, "meta")), {}), "versionId": str(record.version)}
+    meta: Json = {**next(iter(objects_at(stored, "meta")), {}), "versionId": str(record.version)}
     meta["lastUpdated"] = record.time
     if record.permit.case:
-        meta["security"] = [*objects_in_element(meta, "security"), EMERGENCY]
+        meta["security"] = [*objects_at(meta, "security"), EMERGENCY]
     subject = patient_element_of(stored["resourceType"])
-    called = {
-        str(each["reference"]): patient.reference for each in objects_in_element(stored, subject) if "reference" in each
-    }
+    called = {str(each["reference"]): patient.reference for each in objects_at(stored, subject) if "reference" in each}
     if expected := _expected_kinds(stored):
         kinds = {**expected, **kinds}
     references = ReferenceRewriter(
@@ -642,7 +639,7 @@ def _media_type_of(attachment: Json) -> str:
 
 def _only_attachment(resource: Resource) -> Json | None:
     """Return the attachment of a DocumentReference that has exactly one, and contains its data."""
-    found = [each for each in values_at(resource, "content.attachment") if isinstance(each, dict)]
+    found = objects_at(resource, "content.attachment")
     is_letter = resource.get("resourceType") == DOCUMENT and len(found) == 1 and isinstance(found[0].get("data"), str)
     return found[0] if is_letter else None
 
@@ -726,7 +723,7 @@ async def _refused(request: FhirRequest) -> dict[str, str]:
 def _operation_parameters(request: FhirRequest, *names: str, optional: tuple[str, ...] = ()) -> dict[str, str]:
     """Return the parameters of an operation. All of ``names`` are required, and unknown ones are refused."""
     found = dict[str, str]()
-    for each in objects_in_element(parse_request_resource(request.body, "Parameters"), "parameter"):
+    for each in objects_at(parse_request_resource(request.body, "Parameters"), "parameter"):
         values = [value for name, value in each.items() if name.startswith("value")]
         found[str(each.get("name"))] = values[0].strip() if values and isinstance(values[0], str) else ""
     known = (*names, *optional)

@@ -34,7 +34,7 @@ from caretrace.keys.did import parse_did
 from caretrace.operations.operation import IDEMPOTENCY_HEADER
 from caretrace.protocol.consent import ALWAYS, Grant
 from node.formats.fhir.consent import ParsedConsent, add_required_consent_elements, parse_fhir_consent
-from node.formats.fhir.elements import FhirError, LedgerNameMapper
+from node.formats.fhir.elements import FhirError, LedgerNameMapper, objects_at
 from node.formats.fhir.search import PAGE
 from node.hospital.sso.schemas import CONSENT_REQUESTS, ENROLMENT, ConsentRequest, ConsentRequestId, Enrolment
 from node.ledger.views.rendering import format_time_ms, format_time_s
@@ -54,7 +54,6 @@ from node.servers.gateway.requests import (
     build_patient_reference,
     build_searchset,
     fhir_response,
-    objects_in_element,
     parse_request_resource,
     stored_resource_response,
 )
@@ -332,7 +331,7 @@ async def _shown(request: FhirRequest, draft: Resource) -> tuple[Resource, dict[
             state = "sent"
     message = escape(f"Request on the patient's page: {state} ({about})", quote=False)
     narrative = {"status": "generated", "div": f'<div xmlns="http://www.w3.org/1999/xhtml">{message}</div>'}
-    is_written = any(each.get("status") != "generated" for each in objects_in_element(shown, "text"))
+    is_written = any(each.get("status") != "generated" for each in objects_at(shown, "text"))
     return shown if is_written else shown | {"text": narrative}, {REQUEST_HEADER: state}
 
 

@@ -6,8 +6,8 @@ Earlier releases have stored a prescription and its Medication as two records, a
 from collections.abc import Iterable, Mapping
 
 from node.formats.analysis.identity_keys import RECORD_URN, title_of
-from node.formats.fhir.elements import values_at, walk_objects
-from node.servers.gateway.requests import RECORD_ID, Resource, objects_in_element
+from node.formats.fhir.elements import objects_at, values_at, walk_objects
+from node.servers.gateway.requests import RECORD_ID, Resource
 
 _REFERENCE = "medicationReference"
 _OF_RECORDS = ("id", "meta", "text", "contained")
@@ -26,7 +26,7 @@ def inline_medication(resource: Resource, medicines: Mapping[str, Resource]) -> 
     if medicine is None:
         return resource
     inner = {name: each for name, each in medicine.items() if name not in _OF_RECORDS} | {"id": record[:64]}
-    contained = [*objects_in_element(resource, "contained"), inner, *objects_in_element(medicine, "contained")]
+    contained = [*objects_at(resource, "contained"), inner, *objects_at(medicine, "contained")]
     named = {"display": name} if (name := _name_of(medicine)) else {}
     reference = named | resource[_REFERENCE] | {"reference": f"#{inner['id']}"}
     return resource | {"contained": contained, _REFERENCE: reference}
@@ -37,7 +37,7 @@ def split_off_medication(resource: Resource) -> tuple[Resource, Resource] | None
 
     Return None if it contains none. Each of the two keeps the contained resources that it refers to.
     """
-    contained = {f"#{each.get('id')}": each for each in objects_in_element(resource, "contained")}
+    contained = {f"#{each.get('id')}": each for each in objects_at(resource, "contained")}
     medicine = contained.get(str(next(values_at(resource, f"{_REFERENCE}.reference"), "")))
     if medicine is None or medicine.get("resourceType") != "Medication":
         return None
@@ -62,9 +62,7 @@ def has_unresolved_medication(resource: Resource) -> bool:
     reference = resource.get(_REFERENCE)
     if not isinstance(reference, dict) or reference.get("display"):
         return False
-    inner = (
-        each for each in objects_in_element(resource, "contained") if f"#{each.get('id')}" == reference.get("reference")
-    )
+    inner = (each for each in objects_at(resource, "contained") if f"#{each.get('id')}" == reference.get("reference"))
     return not any(_name_of(each) or "ingredient" in each for each in inner)
 
 

@@ -5,7 +5,7 @@ from starlette.responses import Response
 from caretrace.answers.emergency import LinkedFiles
 from caretrace.answers.patient_names import IdentifierSystems, PatientMatch, PatientMatches
 from caretrace.operations.patient_names import NameSearch
-from node.formats.fhir.elements import URI_SYSTEM, without_empty_elements
+from node.formats.fhir.elements import URI_SYSTEM, objects_at, without_empty_elements
 from node.formats.fhir.mrn import Mrn
 from node.formats.fhir.patient_matching import demographics_of
 from node.servers.api.responses import ProblemError
@@ -16,7 +16,6 @@ from node.servers.gateway.requests import (
     fhir_response,
     find_did_identifier,
     identifiers_of,
-    objects_in_element,
     parse_request_resource,
 )
 
@@ -99,8 +98,8 @@ def _read_match_request(body: bytes) -> tuple[Json, int | None, bool]:
     """Return the Patient, ``count`` and ``onlyCertainMatches``. The body may be the Patient itself."""
     if (resource := parse_request_resource(body)).get("resourceType") == "Patient":
         return resource, None, False
-    stated = {str(each.get("name")): each for each in objects_in_element(resource, "parameter")}
-    patient = next(iter(objects_in_element(stated.pop("resource", {}), "resource")), {})
+    stated = {str(each.get("name")): each for each in objects_at(resource, "parameter")}
+    patient = next(iter(objects_at(stated.pop("resource", {}), "resource")), {})
     count = stated.pop("count", {"valueInteger": 10}).get("valueInteger")
     only_certain = stated.pop("onlyCertainMatches", {"valueBoolean": False}).get("valueBoolean")
     is_valid = isinstance(count, int) and count > 0 and isinstance(only_certain, bool)

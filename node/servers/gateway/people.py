@@ -33,7 +33,7 @@ from starlette.responses import Response
 
 from caretrace.answers.patient_names import MergedPatient
 from caretrace.keys.did import is_did
-from node.formats.fhir.elements import URI_SYSTEM, without_empty_elements
+from node.formats.fhir.elements import URI_SYSTEM, objects_at, without_empty_elements
 from node.formats.fhir.mrn import DESK_SYSTEM, Mrn, is_resource_id
 from node.formats.fhir.patient_matching import (
     group_same_people,
@@ -55,7 +55,6 @@ from node.servers.gateway.requests import (
     fhir_response,
     find_did_identifier,
     identifiers_of,
-    objects_in_element,
     parse_request_resource,
     stored_resource_response,
     tag_as_subsetted,
@@ -310,13 +309,11 @@ async def update_patient(request: FhirRequest) -> Response:
     if known and known.merged:
         # A client sends back what it has read. These links are no new merge.
         own = [each["other"] for each in known.merge_elements["link"]]
-        resource = resource | {"link": [e for e in objects_in_element(resource, "link") if e.get("other") not in own]}
+        resource = resource | {"link": [e for e in objects_at(resource, "link") if e.get("other") not in own]}
     if known is None:
         _require_mrn_and_did(resource)
     elif request.id and not did:
-        resource = resource | {
-            "identifier": [*objects_in_element(resource, "identifier"), *known.resource["identifier"][-1:]]
-        }
+        resource = resource | {"identifier": [*objects_at(resource, "identifier"), *known.resource["identifier"][-1:]]}
     # A conditional update whose MRN is linked to another DID than the one in the resource.
     is_move = bool(known and did and did != known.patient and not request.id)
     moved = _MrnMoveResult()
@@ -454,7 +451,7 @@ async def _compare(asked: FhirRequest, people: Sequence[Resource], *, is_update:
     if is_update:
         # The national identifier tells a corrected name from a twin's.
         for demographics, person in zip(stated, people, strict=True):
-            demographics["identifier"] = objects_in_element(person, "identifier")
+            demographics["identifier"] = objects_at(person, "identifier")
     body = {"people": stated, "same_person": _is_confirmed(asked)}
     body |= {"update": True} if is_update else {}
     try:

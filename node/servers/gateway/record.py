@@ -33,7 +33,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
 from http import HTTPStatus
-from typing import Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 from urllib.parse import parse_qsl
 
 import msgspec
@@ -64,7 +64,7 @@ from node.formats.analysis.identity_keys import (
     inherit_classifications,
     refers_to,
 )
-from node.formats.fhir.elements import URI_SYSTEM, FhirError
+from node.formats.fhir.elements import URI_SYSTEM, FhirError, objects_at
 from node.formats.fhir.file_formats import convert_to_r4, parse_resource
 from node.formats.fhir.mrn import Mrn
 from node.formats.fhir.patient_matching import PatientReferenceMatcher, require_subject
@@ -97,7 +97,6 @@ from node.servers.gateway.requests import (
     identifiers_of,
     in_thread_if_large,
     information_outcome,
-    objects_in_element,
     parse_request_resource,
     replace_references,
     stored_resource_response,
@@ -193,7 +192,7 @@ def _without_own_marks(resource: Resource) -> Resource:
     """Remove id, version and time if they are this server's. The node would take them for the sender's."""
     if not RECORD_ID.fullmatch(str(resource.get("id"))):
         return resource
-    stated = next(iter(objects_in_element(resource, "meta")), {})
+    stated = next(iter(objects_at(resource, "meta")), {})
     meta = {name: value for name, value in stated.items() if name not in ("versionId", "lastUpdated")}
     return {name: value for name, value in (resource | {"id": None, "meta": meta or None}).items() if value is not None}
 
@@ -410,7 +409,7 @@ async def store_record(patients: PatientReferenceCache, request: FhirRequest) ->
         draft, made = await store(await resolve_patient(request, subject))
     await _await_commit(request, made)
     status, name, location = draft.response_fields(made)
-    stated = next(iter(objects_in_element(resource, "meta")), {})
+    stated = next(iter(objects_at(resource, "meta")), {})
     meta = {each: value for each, value in stated.items() if each != "lastUpdated"} | {"versionId": str(made.version)}
     meta |= {"lastUpdated": format_time_ms(request.now_ms)} if made.transaction else {}
     headers = {"location": f"{request.base}/{location}", "x-caretrace-result": made.result, **version_headers(meta)}
@@ -732,8 +731,8 @@ async def _paired(
     return found
 
 
-def _kind_in(entry: object) -> object:
-    return objects_in_element(entry, "resource")[0]["resourceType"]
+def _kind_in(entry: Any) -> object:
+    return objects_at(entry, "resource")[0]["resourceType"]
 
 
 async def _check_groups(
@@ -849,9 +848,7 @@ def _read_bundle(body: bytes) -> tuple[str, list[object], tuple[str, ...]]:
     listed = bundle.get("entry", [])
     if not isinstance(listed, list) or not 0 < len(listed) <= ENTRIES_MAX:
         raise ProblemError(400, "fhir.invalid", f"a Bundle must have 1 to {ENTRIES_MAX} entries", field="Bundle.entry")
-    resources = (
-        resource for entry in listed if isinstance(entry, dict) for resource in objects_in_element(entry, "resource")
-    )
+    resources = (resource for entry in listed if isinstance(entry, dict) for resource in objects_at(entry, "resource"))
     return bundle["type"], listed, tuple(bundle_level_labels(bundle.get("meta"), resources))
 
 
@@ -885,7 +882,7 @@ def _read_entry(fhir_request: FhirRequest, place: int, entry: object) -> ParsedB
     if kind not in RECORD_TYPES and kind not in PEOPLE_AND_PLACES | INLINED_TYPES:
         raise ProblemError(400, "fhir.not_enforced", f"a {kind} cannot be stored as a record", field=path)
     try:
-        write = _read_request(fhir_request, resource, next(iter(objects_in_element(entry, "request")), {}))
+        write = _read_request(fhir_request, resource, next(iter(objects_at(entry, "request")), {}))
     except ProblemError as problem:
         raise ProblemError(problem.status, problem.code, problem.detail, field=f"{path}.request") from None
     url = str(entry.get("fullUrl") or "")
@@ -948,7 +945,7 @@ class _Person(NamedTuple):
 
 def _person(entry: ParsedBundleEntry) -> _Person:
     named: Json = {"type": entry.kind, "display": _name(entry.resource)}
-    listed = objects_in_element(entry.resource, "identifier")
+    listed = objects_at(entry.resource, "identifier")
     return _Person(named | ({"identifier": listed[0]} if listed else {}))
 
 
@@ -960,7 +957,7 @@ def _name(resource: Resource) -> str:
     name = resource.get("name")
     if isinstance(name, str):
         return name
-    for each in objects_in_element(resource, "name"):
+    for each in objects_at(resource, "name"):
         given = each.get("given")
         words = [*(given if isinstance(given, list) else []), each.get("family")]
         return str(each.get("text") or " ".join(str(word) for word in words if word)) or "unknown"

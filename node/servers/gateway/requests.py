@@ -43,6 +43,7 @@ from node.formats.fhir.elements import (
     URI_SYSTEM,
     FhirError,
     find_validation_errors,
+    objects_at,
     operation_outcome,
     reject_duplicate_keys,
     values_at,
@@ -184,16 +185,9 @@ def version_headers(meta: Mapping[str, Any]) -> dict[str, str]:
     return headers
 
 
-def objects_in_element(value: Any, key: str) -> list[dict[str, Any]]:
-    """Return the objects in a repeatable element, and leave out everything else."""
-    found = value.get(key) if isinstance(value, dict) else None
-    listed: Sequence[Any] = found if isinstance(found, list) else [found]
-    return [each for each in listed if isinstance(each, dict)]
-
-
 def identifiers_of(resource: Resource) -> list[str]:
     """Return a resource's identifiers, each as ``system|value``."""
-    listed = [(each.get("system", ""), each.get("value")) for each in objects_in_element(resource, "identifier")]
+    listed = [(each.get("system", ""), each.get("value")) for each in objects_at(resource, "identifier")]
     return [f"{system}|{value}" for system, value in listed if isinstance(value, str) and isinstance(system, str)]
 
 
@@ -446,7 +440,7 @@ def parse_operation_query(
     """
     given = [(name, value.replace(" ", "+") if name == "_since" else value) for name, value in query if value]
     if body.strip():
-        for each in objects_in_element(parse_request_resource(body, "Parameters"), "parameter"):
+        for each in objects_at(parse_request_resource(body, "Parameters"), "parameter"):
             name = str(each.get("name"))
             value = next((each[key] for key in each if key.startswith("value")), None)
             if isinstance(value, dict):
@@ -581,7 +575,7 @@ def _said(value: Any) -> list[tuple[str | None, str]]:
     """Return a value's systems and codes. The system is None if R4 defines it for the element, such as a status."""
     if not isinstance(value, dict):
         return [(None, str(value))]
-    codings = objects_in_element(value, "coding") or [value]
+    codings = objects_at(value, "coding") or [value]
     return [(str(each.get("system", "")), str(each.get("code", each.get("value", "")))) for each in codings]
 
 

@@ -37,7 +37,7 @@ from starlette.responses import Response
 from caretrace.protocol.access import READS_MAX
 from caretrace.protocol.codes import CATEGORIES
 from node.formats.analysis.classification import is_entered_in_error
-from node.formats.fhir.elements import FhirError, values_at
+from node.formats.fhir.elements import FhirError, objects_at, values_at
 from node.formats.fhir.extensions import OMITTED
 from node.formats.fhir.search import ADDED, DATES, DOCUMENT, LETTERS, TOKENS, DateFilterAndSort, search_dates_of
 from node.hospital.sso.schemas import (
@@ -72,7 +72,6 @@ from node.servers.gateway.requests import (
     all_of_filters,
     build_searchset,
     fhir_response,
-    objects_in_element,
     tag_as_subsetted,
     token_search_filter,
 )
@@ -559,17 +558,15 @@ def _with_letter(listed: Resource, letter: Resource) -> Resource:
         found["status"] = "entered-in-error"
     # Clients rely on the first attachment being a link to this gateway.
     binaries = listed["content"][0]["attachment"]["url"].removesuffix(listed["id"])
-    stated = objects_in_element(letter, "content")
+    stated = objects_at(letter, "content")
     if not any(str(url).startswith(binaries) for url in values_at({"content": stated[:1]}, "content.attachment.url")):
         found["content"] = [*listed["content"], *stated]
     own = [
-        each
-        for each in objects_in_element(letter, "relatesTo")
-        if each.get("code") != "replaces" or "relatesTo" not in listed
+        each for each in objects_at(letter, "relatesTo") if each.get("code") != "replaces" or "relatesTo" not in listed
     ]
-    more = [each for each in listed.get("category", ()) if each not in objects_in_element(letter, "category")]
+    more = [each for each in listed.get("category", ()) if each not in objects_at(letter, "category")]
     joined = {
-        "category": [*objects_in_element(letter, "category"), *more],
+        "category": [*objects_at(letter, "category"), *more],
         "relatesTo": [*listed.get("relatesTo", ()), *own],
     }
     return found | {name: each for name, each in joined.items() if each}

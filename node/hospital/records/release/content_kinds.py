@@ -9,7 +9,7 @@ from caretrace.keys.encryption import (
 )
 from node.formats.analysis.identity_keys import title_of
 from node.formats.fhir.elements import FhirError
-from node.formats.fhir.file_formats import may_have_text, read_file_as_resource
+from node.formats.fhir.file_formats import is_dicom, may_have_text, read_file_as_resource
 
 _BEGINNINGS = {
     b"%PDF-": "application/pdf",
@@ -18,7 +18,6 @@ _BEGINNINGS = {
     b"PK\x03\x04": "application/zip",
     b"{\\rtf": "application/rtf",
 }
-_DICOM = slice(128, 132)
 _JSON = "application/json"
 _XML = "application/xml"
 _TEXT = "text/plain"
@@ -68,7 +67,7 @@ def _media_type(content: bytes) -> str:
     for beginning, content_type in _BEGINNINGS.items():
         if content.startswith(beginning):
             return content_type
-    if content[_DICOM] == b"DICM":
+    if is_dicom(content):
         return "application/dicom"
     first = content[:64].lstrip(b"\xef\xbb\xbf \r\n\t")[:1]
     if first in (b"{", b"["):
