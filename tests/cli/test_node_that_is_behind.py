@@ -180,7 +180,8 @@ def test_a_revocation_that_is_not_confirmed_says_what_it_did_and_where_to_repeat
     failed = ask(network, REVOKE, exit_code=7)
 
     error = failed["error"]
-    assert (error["code"], len(failed["transactions"]), in_force(network)) == ("restriction.unfinished", known, [])
+    # The stop is sent even if the node knows no consent.
+    assert (error["code"], len(failed["transactions"]), in_force(network)) == ("restriction.unfinished", 1, [])
     assert all(each in error["message"] for each in ("there may be more", *(consents or ["Nothing was revoked"])))
     assert "south" in error["hint"]
     assert "north" not in error["hint"]
@@ -188,18 +189,20 @@ def test_a_revocation_that_is_not_confirmed_says_what_it_did_and_where_to_repeat
         client_of_pia(network).consents.revoke_all(to="ben")
 
 
-def test_without_a_quorum_the_known_revocation_waits_in_the_outbox_and_the_error_names_the_rest(network):
+@pytest.mark.parametrize(("protocol_version", "method"), [(8, "consent.revoke"), (9, "consent.stop")])
+def test_without_a_quorum_the_known_revocation_waits_in_the_outbox_and_the_error_names_the_rest(network, method):
     ask(network, GRANT)
     network.chain.is_holding = True
     network.why_not_ready.append(KNOWN_OUTAGE)
 
     failed = ask(network, f"{REVOKE} --timeout 0.1", exit_code=7)
 
-    assert [each["method"] for each in failed["outbox"]] == ["consent.revoke"]
+    assert [each["method"] for each in failed["outbox"]] == [method]
     assert "There may be more" in failed["error"]["message"]
 
 
-def test_in_a_healthy_network_a_revocation_asks_the_validators_once_and_lists_twice(network, monkeypatch):
+@pytest.mark.parametrize(("protocol_version", "lists"), [(8, 2), (9, 3)])
+def test_in_a_healthy_network_a_revocation_asks_the_validators_once(network, monkeypatch, lists):
     ask(network, GRANT)
     paths, exchange = [], NodeClient.exchange
 
@@ -212,7 +215,7 @@ def test_in_a_healthy_network_a_revocation_asks_the_validators_once_and_lists_tw
     revoking = paths.count("/v1/confirmed"), paths.count("/v1/consents")
     ask(network, "consent list --patient pia")
 
-    assert revoking == (1, 2)
+    assert revoking == (1, lists)
     assert paths.count("/v1/confirmed") == 1
 
 

@@ -7,6 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from caretrace.keys.did import parse_did
+from caretrace.protocol.versions import RELEASED
 from node.hospital.people.linked_charts import ChartLink
 from tests.support.deaths import record_death
 from tests.support.fixtures.claiming_charts_fixtures import Desk
@@ -14,8 +15,8 @@ from tests.support.operated_nodes import operated
 
 
 @pytest.fixture(scope="module")
-def desk(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Desk]:
-    with operated(tmp_path_factory.mktemp("lives")) as network:
+def desk(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Desk]:
+    with operated(tmp_path_factory.mktemp("lives"), version=getattr(request, "param", RELEASED)) as network:
         network.nodes["north"].registrar.is_on = True
         made = Desk(network)
         for name in ("ada", "paul"):
@@ -24,7 +25,10 @@ def desk(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Desk]:
         yield made
 
 
-def test_after_a_death_the_hospital_ends_a_delegation_and_its_consents_but_no_exclusion(desk: Desk) -> None:
+@pytest.mark.parametrize(("desk", "outlasts"), [(8, True), (9, False)], indirect=["desk"])
+def test_after_a_death_the_hospital_ends_a_delegation_and_its_consents_but_no_exclusion(
+    desk: Desk, outlasts: bool
+) -> None:
     ada = desk("patient name 1 --given Ada --family Berg --born 9.2.1941 --patient ada")["patient"]
     desk("patient delegate --to paul --scope read --scope consent --until 9d --as ada")
     grant = "consent grant --patient ada --as paul --to south --purpose TREAT"
@@ -37,9 +41,11 @@ def test_after_a_death_the_hospital_ends_a_delegation_and_its_consents_but_no_ex
     record_death(desk.network.nodes["north"], parse_did(ada), "yes")
 
     assert desk.refusal(revoke, 4) == "guardian.rule_stays"
-    assert [each["consent"] for each in desk(end)["still_granted"]] == [consent]
+    assert [each["consent"] for each in desk(end)["still_granted"]] == ([consent] if outlasts else [])
     assert "end-guardianship" in [each["action"] for each in desk("audit patient ada")["entries"]]
-    desk(revoke)
+    if outlasts:
+        desk(revoke)
+    assert desk(f"consent show {consent}")["status"] != "active"
     desk.refusal(grant, 4)
     assert desk.refusal(f"consent end-exclusion {exclusion} --as-hospital", 4) == "guardian.rule_stays"
 

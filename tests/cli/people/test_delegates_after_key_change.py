@@ -68,6 +68,7 @@ def test_a_terminal_shows_commands_that_can_be_copied_to_end_each_right(family: 
         end(family, {"end_with": command}, "ben", "emil")
 
 
+@pytest.mark.parametrize("protocol_version", [8])
 def test_who_leaves_a_delegates_older_consents_sees_them_and_can_end_them(family: Operated) -> None:
     ending = ("patient", "end-delegation", "--patient", "pia", "--to", "dora", "--as", "pia", "--node", "north")
 

@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from caretrace.protocol.access import RequestAccess
+from caretrace.protocol.codes import EMERGENCY_CATEGORIES
 from caretrace.protocol.consent import Exclude, Grant, Period, Revoke
 from caretrace.protocol.members import SetTreatmentGround
 from caretrace.protocol.people import Delegate, RegisterPatient
@@ -61,7 +62,7 @@ class World(Cohorts, Glass):
         self.consent = self.grant(sharing_with("north", "south"))
         self.decide(SetTreatmentGround(True), "north", "south", "east")
         self.admit(self.pia, "east")
-        self.case = self.open_case(ELI, member="west")
+        self.case = self.open_case(ELI, member="west", categories=EMERGENCY_CATEGORIES)  # All but genetics.
         self.study_id = self.approved()
         id_of(self.set_rule(rule()))
 

@@ -128,7 +128,7 @@ def test_which_exclusion_closes_a_chart(facts, is_closed):
     {
         "a revocation": (Revoke(GRANT), "ok"),
         "an exclusion": (Exclude(deny(), emergency=False), "ok"),
-        "somebody leaves a team": (ChangeCareTeam(TEAM, (), (BEN,)), "ok"),
+        "somebody leaves a team": (ChangeCareTeam(TEAM, (), (BEN,)), "recovery.under_way"),
         "somebody joins a team": (ChangeCareTeam(TEAM, (EVA,), ()), "recovery.under_way"),
         "the end of an exclusion": (EndExclusion(EXCLUSION), "recovery.under_way"),
         "a grant": (Grant(for_south(), None), "recovery.under_way"),

@@ -91,7 +91,7 @@ def test_a_revocation_in_the_same_block_refuses_it(story: Story) -> None:
 
 def test_break_glass_access_discloses_only_its_categories(story: Glass) -> None:
     genes = story.add_record("genetics")
-    case = story.open_case(words=WORDS)
+    case = story.open_case(words=WORDS, categories=("laboratory",))
 
     disclose(story, [story.record], case)
     disclose(story, [genes], case)

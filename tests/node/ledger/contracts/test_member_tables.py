@@ -37,7 +37,13 @@ from node.ledger.contracts.entries import (
     load_member,
     load_validators,
 )
-from node.ledger.contracts.members import VALIDATOR_OFFERS, check_members_of_network_reopening, network_reopening_writes
+from node.ledger.contracts.members import (
+    KEY_CHANGES,
+    KEY_CHANGES_MAX,
+    VALIDATOR_OFFERS,
+    check_members_of_network_reopening,
+    network_reopening_writes,
+)
 from node.ledger.contracts.rule import ContractError
 from node.ledger.contracts.signers import OFFICERS, SigningOfficersEntry
 from tests.support.chain import NAMES
@@ -261,8 +267,13 @@ JUST_NOW_MS = NOW_MS - 1000
         "it has replaced them itself": ({"since_ms": NOW_MS}, "member.keys_too_soon"),
     },
 )
-def test_when_a_member_may_replace_its_keys_twice_in_a_day(officers, code):
-    state = given(changed("west", rekeyed_ms=JUST_NOW_MS), officers_of_west(**officers))
+@pytest.mark.parametrize(
+    "limit_reached",
+    [version(8), KEY_CHANGES.put((JUST_NOW_MS,) * KEY_CHANGES_MAX, "west")],
+    ids=["one change under version 8", "eight changes"],
+)
+def test_when_a_member_may_replace_its_keys_beyond_the_days_limit(officers, code, limit_reached):
+    state = given(limit_reached, changed("west", rekeyed_ms=JUST_NOW_MS), officers_of_west(**officers))
 
     assert code_of(state, NEW_SERVICE_KEY, KEYS["west"], payer="west") == code
 

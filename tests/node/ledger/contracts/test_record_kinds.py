@@ -156,7 +156,8 @@ def test_a_rule_for_a_part_of_the_records_year_is_left_to_the_custodian(days: Pe
 def test_an_emergency_has_to_be_about_all_categories_of_a_record() -> None:
     story = Hospital()
     records = story.record, story.add(kinds("laboratory", "genetics")), story.add(kinds("laboratory", "imaging"))
-    opened = story.do("access.emergency", OpenEmergency(story.pia.key, "OVRER", (), WORDS), [story.ben], "south")
+    emergency = OpenEmergency(story.pia.key, "OVRER", ("laboratory", "imaging"), WORDS)
+    opened = story.do("access.emergency", emergency, [story.ben], "south")
     story.exclude(emergency=True, categories=("imaging",))
 
     calls = [RequestAccess(record, "ETREAT", derived_id(opened.id)) for record in records]
