@@ -1,6 +1,6 @@
 """Makes ``releases/RELEASE.tar.xz`` with the real program of that release. Run it once, after each release.
 
-    .venv/bin/python -m tests.compatibility.make_homes_of_release 0.13.2
+    .venv/bin/python -m tests.compatibility.make_homes_of_release 0.13.3
 
 Every archive has the same story, so that one test opens them all:
 
@@ -11,6 +11,8 @@ Every archive has the same story, so that one test opens them all:
 * ``expected.json``: what that release answered.
 
 From 0.13.2 on, north and south also have HL7 v2 feeds; ``Story.feed`` says what they have sent.
+From 0.13.3 on, north makes its backups itself, and only their journal has Pia's last record.
+From 0.14.0 on, the ledger also has a stop, a delegate's grant and an emergency without a quorum.
 """
 
 import json
@@ -19,18 +21,22 @@ from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+import tomlkit
+
 from testnet.demo_runner import DemoRunner
 from testnet.demo_transfer import vote_for_treatment_based_access
 from tests.compatibility.make_fixtures import pack
 from tests.support.feeding_hospital import MRNS, Hospital
+from tests.support.jumping_clock import conditions_of
 from tests.support.past_release import past_release
 from tests.support.running_network import RunningNetwork, running_network, until
 from tests.support.settled_charts import await_charts
-from tests.support.stored_files import PASSPHRASE, RELEASES, STORED_RELEASES
+from tests.support.stored_files import PASSPHRASE, RELEASES, STORED_RELEASES, has_journal
 
 # The nodes run with the real clock, so nothing may end while these homes are tested.
 UNTIL = "--until 2090-01-01"
 LARGE = "A letter that is too large for a row of the store.\n" * 1400
+JOURNALED = "Written after the last backup."
 
 
 class Story:
@@ -38,7 +44,8 @@ class Story:
         self.network = network
         self.folder = network.folder.parent
         self.release = release
-        self.expected: dict[str, object] = {}
+        self.texts: dict[str, str] = {}
+        self.expected: dict[str, object] = {"texts": self.texts}
         (self.folder / "files").mkdir()
 
     def ask(self, command: str, node: str = "north") -> dict:
@@ -54,14 +61,14 @@ class Story:
         for name in ("ben", "eric"):
             self.ask(f"key new {name} --kind practitioner --no-passphrase")
             self.ask(f"practitioner enrol {name} --role physician {UNTIL}", "south")
-        texts = {self.add_note(text): text for text in (f"Stored by {self.release}.", LARGE)}
+        self.texts |= {self.add_note(text): text for text in (f"Stored by {self.release}.", LARGE)}
         erased = self.add_note("Erased.")
         self.ask(f"record erase {erased} --as pia")
         until(lambda: self.ask(f"record erasure {erased}")["status"] == "complete")
         self.ask(f"consent grant --patient pia --to south --purpose TREAT {UNTIL}")
         self.ask("consent exclude --patient pia --to eric")
-        read = self.ask(f"record get {next(iter(texts))} --as ben --purpose TREAT --out files/read.txt", "south")
-        self.expected |= {"texts": texts, "erased": erased, "served": read["served"]}
+        read = self.ask(f"record get {next(iter(self.texts))} --as ben --purpose TREAT --out files/read.txt", "south")
+        self.expected |= {"erased": erased, "served": read["served"]}
 
     def fill_wallet(self) -> None:
         secrets = {"CARETRACE_WALLET": str(self.folder / "wallet"), "CARETRACE_PASSPHRASE": PASSPHRASE}
@@ -72,7 +79,7 @@ class Story:
     def feed(self) -> None:
         """Both hospitals admit Vera, with an allergy and a result. North has three more patients.
 
-        Ida has opted out. The MRN 4714 was merged into 4713. Jörg's name came in Latin-1, without MSH-18.
+        Ida has opted out. The MRN 4714 was merged into 4713. Under 0.13.2, Jörg came in Latin-1, without MSH-18.
         """
         north, south = (Hospital(self.network, name, mrn) for name, mrn in MRNS.items())
         vote_for_treatment_based_access(DemoRunner(self.network.folder), self.network.cluster)
@@ -94,17 +101,48 @@ class Story:
             patient.admit()
         ida.send("ADT^A31", f"CON|1|001{'|' * 9}R")
         ada.send("ADT^A40", "MRG|4714^^^north^MR")
-        joerg.deliver(joerg.message("ADT^A01", "PV1|1|I", "AL1|1|FA|^Nüsse").decode().encode("latin-1"))
+        message = joerg.message("ADT^A01", "PV1|1|I", "AL1|1|FA|^Nüsse").decode()
+        joerg.deliver(message.encode("latin-1" if self.release == "0.13.2" else "utf-8"))
         await_charts(self.network)
         self.expected["charts"] = {each.mrn: each.chart for each in (north, south, ida, ada, duplicate)}
         self.expected["results"] = sorted(south.readable_values())
+
+    def use_version_9(self) -> None:
+        """Pia stops sharing with east, and Dora grants west for her. Ben reads while east and west are down."""
+        self.ask(f"consent grant --patient pia --to east --purpose TREAT {UNTIL}")
+        self.ask("consent revoke --patient pia --to east")
+        self.ask("key new dora --no-passphrase")
+        self.ask("patient register --as dora")
+        self.ask("patient delegate --to dora --scope consent --until 2080-01-01 --as pia --yes")
+        self.ask(f"consent grant --patient pia --to west --purpose TREAT {UNTIL} --as dora")
+        self.network.kill("east", "west")
+        until(lambda: all("no_quorum" in conditions_of(self.network, name) for name in ("north", "south")))
+        case = self.ask("access emergency --patient pia --reason OVRER --words unconscious --as ben", "south")["case"]
+        self.ask(f"record get {next(iter(self.texts))} --case {case} --as ben --out files/emergency.txt", "south")
+        self.network.start("east", "west")
+        until(lambda: not any(self.network.status(name).get("owed_entries") for name in self.network.names))
+
+    def back_up_with_a_journal(self, recipient: str) -> None:
+        """The folder is relative to the home, so that the node finds it wherever the archive is unpacked."""
+        backups = self.folder / "files" / "backups"
+        backups.mkdir()
+        path = self.network.place("north").home / "config.toml"
+        settings = tomlkit.parse(path.read_text())
+        settings.update(backup_folder="../../files/backups", backup_to=[recipient], backup_minutes=1440)
+        path.write_text(tomlkit.dumps(settings))
+        self.network.restart("north")
+        until(lambda: any(backups.glob("sets/*.json")) and "journal_behind" not in conditions_of(self.network, "north"))
+        self.texts[self.add_note(JOURNALED)] = JOURNALED
 
     def take_along(self) -> None:
         self.ask(f"receipt get {self.expected['served']} --out files/served.receipt")
         self.ask("patient export --as pia --out files/pia.zip")
         until(self.network.is_level)
         recipient = self.network.ask("backup", "key", "files/backup.key", "--no-passphrase")["recipient"]
-        self.network.ask("backup", "create", "files/backups", "--to", recipient, "--home", "network/north")
+        if has_journal(self.release):
+            self.back_up_with_a_journal(recipient)
+        else:
+            self.network.ask("backup", "create", "files/backups", "--to", recipient, "--home", "network/north")
         self.expected["vault"] = self.ask("vault verify")
         self.expected["trail"] = self.ask("audit patient pia")
 
@@ -124,6 +162,8 @@ def main(release: str) -> None:
         story.fill_wallet()
         if has_feeds:
             story.feed()
+        if version >= 9:
+            story.use_version_9()
         story.take_along()
         assert network.status("north")["protocol"]["version"] == version
         replace(network, is_one_story=False).ask("testnet", "down")

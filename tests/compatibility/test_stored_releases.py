@@ -10,13 +10,15 @@ from zipfile import ZipFile
 
 import pytest
 
+from node.hospital.backup.journal.restore_point import read_restore_point
+from node.settings.home import Home
 from tests.support.feeding_hospital import ALLERGIES, MRNS
 from tests.support.fixtures.move_to_version_6_fixtures import ask
 from tests.support.fixtures.stored_homes_fixtures import feeding_hospital, read_by_the_patient, started
 from tests.support.running_network import RunningNetwork, until
 from tests.support.settled_charts import await_charts
 from tests.support.source_tree import ROOT
-from tests.support.stored_files import PASSPHRASE, STORED_RELEASES, Stored, unpack_release
+from tests.support.stored_files import PASSPHRASE, STORED_RELEASES, Stored, has_journal, unpack_release
 
 pytestmark = pytest.mark.cluster
 
@@ -86,27 +88,51 @@ def test_the_receipt_and_the_export_verify(network: RunningNetwork, stored: Stor
     assert said.startswith("proved: ")
 
 
-def test_the_backup_verifies_and_replaces_a_lost_disk(network: RunningNetwork, stored: Stored, tmp_path: Path) -> None:
-    backups = f"{stored.file('backups')} --key {stored.file('backup.key')}"
+def backups_of(stored: Stored) -> str:
+    return f"{stored.file('backups')} --key {stored.file('backup.key')}"
+
+
+def replace_the_disk_of_north(network: RunningNetwork, stored: Stored) -> None:
     home = network.place("north").home
     settings = (home / "config.toml").read_text()  # They have this test's ports.
-
-    verified = ask(network, f"backup verify {backups}")
-    network.kill("north")
     shutil.rmtree(home)
-    ask(network, f"restore {backups} --home {home}")
+    ask(network, f"restore {backups_of(stored)} --home {home}")
     (home / "config.toml").write_text(settings)
+
+
+def test_the_backup_verifies_and_replaces_a_lost_disk(network: RunningNetwork, stored: Stored, tmp_path: Path) -> None:
+    verified = ask(network, f"backup verify {backups_of(stored)}")
+    network.kill("north")
+    replace_the_disk_of_north(network, stored)
     network.start("north")
-    until(lambda: not (home / "restored").exists())
+    until(lambda: not (network.place("north").home / "restored").exists())
 
     assert (verified["ok"], verified["records"]) == (True, stored.expected["vault"]["records"])
     assert_pia_reads_all_but_the_erased_record(network, stored, tmp_path)
 
 
-def test_what_the_feeds_of_0_13_2_have_sent_is_read_in_both_directions(
-    tmp_path_factory: pytest.TempPathFactory,
+@pytest.mark.parametrize("release", [*filter(has_journal, STORED_RELEASES)])
+def test_the_journal_brings_back_the_record_that_no_backup_has(
+    release: str, tmp_path_factory: pytest.TempPathFactory, tmp_path: Path
 ) -> None:
-    stored = unpack_release(tmp_path_factory.mktemp("f"), "0.13.2")
+    stored = unpack_release(tmp_path_factory.mktemp("j"), release)
+    stopped = RunningNetwork(stored.folder / "network")
+    home = Home(stopped.place("north").home)
+
+    # No node of today has run yet, so it has added nothing to these backups.
+    replace_the_disk_of_north(stopped, stored)
+
+    assert not read_restore_point(home).gap
+    with started(stored) as network:
+        until(lambda: not (home.path / "restored").exists())
+        assert_pia_reads_all_but_the_erased_record(network, stored, tmp_path)
+
+
+@pytest.mark.parametrize("release", ["0.13.2", "0.13.3"])
+def test_what_the_feeds_have_sent_is_read_in_both_directions(
+    release: str, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    stored = unpack_release(tmp_path_factory.mktemp("f"), release)
     with started(stored) as network:
         await_charts(network)
         for name, mrn in MRNS.items():

@@ -42,6 +42,8 @@ RELEASE_0_12 = "c2f9bd68e"
 """Release 0.12.1. Its responses do not say how current they are, and it knows no more than protocol version 7."""
 RELEASE_0_13 = "65d1e874b"
 """Release 0.13.2, the previous one: its nodes work beside today's."""
+RELEASE_0_13_3 = "a7173f644"
+"""Release 0.13.3, the first with a journal. It knows protocol version 9 only as a draft."""
 COMMITS = {
     VERSION_0: "77cfba0e92bca8d1bb9028284cd93a01c87f7a30",
     VERSION_1: "cfeebc1ae8c856768b24d04a1221b677c4d68e71",
@@ -56,6 +58,7 @@ COMMITS = {
     RELEASE_0_11: "8e62e5af768fbaf1822f3081dcdc147c8fca9f31",
     RELEASE_0_12: "c2f9bd68ed291885c88689355f83af38c6e1ae8f",
     RELEASE_0_13: "65d1e874b174f461cf5bcc430053aabb1cd1deb2",
+    RELEASE_0_13_3: "a7173f64480a2a47877da02271e42ca1efe6a37f",
 }
 
 

@@ -18,6 +18,7 @@ STORED_RELEASES = {
     "0.6.0": (past_release.VERSION_4, 4),
     "0.7.0": (past_release.VERSION_5, 5),
     "0.13.2": (past_release.RELEASE_0_13, 8),
+    "0.13.3": (past_release.RELEASE_0_13_3, 8),
 }
 """The commit and the protocol version of each archive in ``RELEASES``."""
 PASSPHRASE = "of a stored wallet"
@@ -45,6 +46,11 @@ class Stored:
     def ask(self, *arguments: str, exit_code: int = 0) -> dict[str, Any]:
         """Run a command in this process and return its JSON."""
         return answer_of(caretrace(*arguments, "--json", folder=self.folder), exit_code)
+
+
+def has_journal(release: str) -> bool:
+    """Tell whether the stored backups of a release have a journal."""
+    return tuple(map(int, release.split("."))) >= (0, 13, 3)
 
 
 def unpack(folder: Path, version: int = 0) -> Stored:
