@@ -282,8 +282,9 @@ def test_four_hospitals_found_the_network_with_one_command_each(pilot: Pilot) ->
             pilot.reply(machine, each, "founding", until_said)
 
     assert len({each.hear("aloud: (.*)") for each in typed.values()}) == 1
-    for each in typed.values():
-        assert re.search(f"(follows|accepted) protocol version {RELEASED}", each.end())
+    for machine, each in typed.items():
+        assert "has founded the network with 3 others" in each.end()
+        assert machine.ask("status")["protocol"]["version"] == RELEASED
 
 
 @pytest.mark.parametrize("name", FOUNDERS)
