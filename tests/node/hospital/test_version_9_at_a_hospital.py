@@ -1,5 +1,7 @@
 """Protocol version 9 at a hospital: genetic records in an emergency, and the consents of a former guardian."""
 
+from functools import partial
+
 import pytest
 
 from caretrace.client.access_limits import GENETICS_CLOSED
@@ -11,13 +13,18 @@ from caretrace.protocol.transaction import derived_id
 from node.formats.fhir.elements import URI_SYSTEM
 from tests.support.clinical_files import oru
 from tests.support.converting_town import converting_town
-from tests.support.fhir_gateways import PIA
+from tests.support.fhir_gateways import PIA, PresentChain
 from tests.support.governance_ledger import organisation
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 from tests.support.two_ehrs import in_region
 
 pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def version_8(monkeypatch):
+    monkeypatch.setattr("tests.support.ehr_network.PresentChain", partial(PresentChain, version=8))
 
 
 def vote_for_version_9(chain):
@@ -35,6 +42,7 @@ async def genetic_result(town):
     assert town.chain.do("consent.revoke", Revoke(town.consent), [PIA]).code == "ok"
 
 
+@pytest.mark.usefixtures("version_8")
 async def test_before_the_vote_each_search_of_an_emergency_says_that_genetic_records_stay_closed(tmp_path):
     async with converting_town(tmp_path) as town:
         await genetic_result(town)
@@ -47,6 +55,7 @@ async def test_before_the_vote_each_search_of_an_emergency_says_that_genetic_rec
         assert (found, GENETICS_CLOSED in str(outcomes), GENETICS_CLOSED in str(summary)) == ([], True, True)
 
 
+@pytest.mark.usefixtures("version_8")
 @pytest.mark.parametrize("was_hidden", [False, True])
 async def test_after_the_vote_an_emergency_opens_a_genetic_result_unless_it_was_hidden_before(tmp_path, was_hidden):
     async with converting_town(tmp_path) as town:
@@ -64,7 +73,6 @@ async def test_after_the_vote_an_emergency_opens_a_genetic_result_unless_it_was_
 @in_region
 async def test_the_desk_has_a_task_while_a_former_guardians_consent_is_in_its_last_90_days(north, south):
     chain = north.region.chain
-    vote_for_version_9(chain)
     ada = await north.register_with_key("101", "Ada Berg")
     chain.register(mum := Actor("mum"))
     appointment = AppointGuardian(ada.key, mum.key, ("consent",), chain.time_s + 86_400)

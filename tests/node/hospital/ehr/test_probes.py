@@ -1,20 +1,11 @@
 """From protocol version 9 on, a hospital gets a patient's name with her DID only if it knows her."""
 
-from functools import partial
-
 import pytest
 
-from tests.support import two_ehrs
-from tests.support.fhir_gateways import PresentChain
 from tests.support.live_node import DirectPeers
 from tests.support.two_ehrs import Site, in_region
 
 pytestmark = pytest.mark.slow
-
-
-@pytest.fixture(autouse=True)
-def version_9(monkeypatch):
-    monkeypatch.setattr(two_ehrs, "PresentChain", partial(PresentChain, version=9))
 
 
 @pytest.fixture
