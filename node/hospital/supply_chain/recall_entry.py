@@ -20,7 +20,7 @@ from node.hospital.supply_chain.local_recalls import LocalRecall
 from node.hospital.supply_chain.lot_stock import LotStockLocator
 from node.hospital.supply_chain.recall_finder import RecallFinder
 from node.hospital.supply_chain.recipient_store import GivenItem
-from node.hospital.supply_chain.recipients import RecipientRegister, current
+from node.hospital.supply_chain.recipients import RecipientRegister
 from node.hospital.supply_chain.stock import SupplyChainError
 from node.hospital.supply_chain.stock_store.store import StockStore
 
@@ -120,7 +120,9 @@ class LocalRecallService:
         return bool(recall and self._finder.involvement(recall, item))
 
     def _count(self, recall: LocalRecall) -> RecallMatches:
-        by_lot = {lot: current(self._named_items(recall, lot)) for lot in recall.lots.values()}
+        by_lot = {
+            lot: [each for each in self._named_items(recall, lot) if each.is_in_recalls] for lot in recall.lots.values()
+        }
         packs = {item for items in by_lot.values() for item in items}
         return RecallMatches(
             recall=recall.id,

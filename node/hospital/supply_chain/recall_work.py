@@ -175,8 +175,7 @@ class RecallTaskList:
         """Return what each recipient got, by the patient's DID or the ward's name."""
         found = defaultdict[str, list[DispensedPack]](list)
         for each in items:
-            has_left = each.is_cancelled or (each.is_returned and each.ward)
-            if not has_left and (who := each.ward or self._implants.name_patient(each)):
+            if each.is_in_recalls and (who := each.ward or self._implants.name_patient(each)):
                 pack = DispensedPack(
                     serial=None if each.is_unconfirmed else each.serial,
                     given=format_time_ms(each.time_ms),

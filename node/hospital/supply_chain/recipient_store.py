@@ -106,6 +106,11 @@ class GivenItem(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.is_returned and self.correction is not None and self.correction.kind == "removed"
 
     @property
+    def is_in_recalls(self) -> bool:
+        """Whether a recall concerns its recipient. A patient who has returned it may have used it before."""
+        return not (self.is_cancelled or (self.is_returned and self.ward))
+
+    @property
     def unit(self) -> LedgerUnitId:
         """Its unit on the ledger, if it has a ``series``."""
         return LedgerUnitId(self.series, self.number)

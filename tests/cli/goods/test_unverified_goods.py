@@ -266,3 +266,15 @@ def test_an_undone_recall_is_retracted_although_another_product_with_that_lot_st
     product(network, f"undo-recall {undone}")
 
     assert sorted(notices(network)) == [("recall", "Ramipril", LOT), ("recall-undone", "Valsartan", LOT)]
+
+
+def test_the_preview_of_a_recall_counts_a_patient_who_has_returned_her_pack(network):
+    product(network, f"dispense {TO_PIA} --serial 1")
+    product(network, f"issue {OF_LOT} --serial 2 --ward ICU --unverified")
+    product(network, f"dispense {OF_LOT} --serial 3 --patient {register_without_key(network)} --unverified")
+    for act in ("return --serial 1", "return --serial 2", "undo --serial 3"):
+        product(network, f"{act} {OF_LOT}")
+
+    preview = product(network, f"{RECALL} --dry-run")
+
+    assert (preview["packs"], preview["patients"], preview["wards"]) == (1, 1, 0)
