@@ -133,10 +133,12 @@ def _table(text: str) -> Table | None:
 
 def _read_table(table: Table, gtin: str) -> LotList:
     header = table.header.cells
-    # In a list, the name of the column may also stand between two groups of lots.
-    if len(header) == 1 and (above := [*filter(_may_be_lots, table.above)]):
-        raise LotListError("lots.no_column", above[0].strip())
     meanings = [*map(column_meaning, header)]
+    # The name of the column may also stand between two groups of lots.
+    for _, row, line in table._replace(below=iter(table.above)).rows():
+        above = zip(meanings, row, strict=False) if len(header) > 1 else [("lot", line)]
+        if any(meaning == "lot" and _may_be_lots(cell) for meaning, cell in above):
+            raise LotListError("lots.no_column", line.strip())
     found = LotList([], [])
     product = gtin
     for _, row, _ in table.rows():

@@ -115,6 +115,8 @@ def test_the_refusal_of_a_workbook_names_its_cause(rows, code, value, monkeypatc
         (b'Lot;Note\nA17;"opened\nA18;x\nA19;y\n', "lots.unreadable"),
         (b'Lot;Note\nA17;"opened\nA18;x\nA19;"y"\n', "lots.unreadable"),
         (b"A17\nA18\nLots\nB1\n", "lots.no_column"),
+        (b"Recall;\nA17;\nLot;Note\nB1;x\n", "lots.no_column"),
+        (b'"Juice, 100 ml",A17\nName,Lot\nJuice,B1\n', "lots.no_column"),
         ("Lot\nA\u201317\n".encode("cp1252"), "lots.unreadable"),
     ],
 )
@@ -123,3 +125,9 @@ def test_a_file_in_which_a_lot_could_be_missed_is_refused(content, code):
         read_lot_file(content, GTIN)
 
     assert raised.value.code == code
+
+
+def test_a_title_and_a_date_above_a_table_are_no_lots():
+    table = b"D-17;Recall of 3 lots\nDate;2026-12-17\nName;Lot\nJuice;B1\n"
+
+    assert read_lot_file(table, GTIN).lots == ["B1"]
