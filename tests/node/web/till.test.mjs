@@ -83,3 +83,11 @@ test('parts of one pack go to several patients, Enter gives out no rest, and eac
   assert.deepEqual(changes, [['give', '0042', 'did:key:pia'], ['give', '0042', 'did:key:bo'], ['undo', '0042', 'did:key:pia']]);
   assert.deepEqual(till.rows[0].partsFor, ['did:key:bo']);
 });
+
+test('a returned pack without a serial number is not listed as being in stock', async () => {
+  const { till } = counter();
+  for (const nowMs of [0, 2000]) await till.scanned(SCREW, false, nowMs);
+  await till.giveAll();
+  await till.takeBack(till.rows[0]);
+  assert.deepEqual([till.rows.map(({ found }) => found.answer), till.display.sentence], [['given-here'], 'counter.takenBack']);
+});

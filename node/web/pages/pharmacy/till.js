@@ -243,6 +243,8 @@ export class Till {
   /** @param {Row} row */
   async takeBack(row) {
     if (!(await this.#change(row, 'take-back'))) return;
+    // The verdict on a lot says that it is in stock, but this pack is kept apart.
+    if (isOnlyLot(row)) this.rows = this.rows.filter((each) => each !== row);
     this.#tellOf(row, { colour: 'amber', sentence: 'counter.takenBack' });
     this.#link.noticesChanged();
   }

@@ -422,6 +422,18 @@ def test_packs_without_serial_numbers_are_given_out_and_undone_one_by_one(tmp_pa
     at_the_counter(tmp_path, work, 3)
 
 
+def test_a_returned_pack_adds_no_way_on_which_its_lot_came(tmp_path: Path) -> None:
+    async def work(pharmacy: Pharmacy) -> None:
+        await pharmacy.traders.commission(placeholder_serials(3), "S-9")
+        await pharmacy.traders.deliver("north", "west", await pharmacy.screws("north", 3), [])
+        given = await pharmacy.post("give", **SCREW, **FOR_PIA)
+        await pharmacy.post("take-back", **SCREW, handover=given["handover"])
+
+        assert len((await pharmacy.ask("custody", **SCREW))["ways"]) == 1
+
+    at_the_counter(tmp_path, work)
+
+
 def test_pharmacists_receive_in_parts_unpack_and_see_each_way_on_which_a_lot_came(tmp_path: Path) -> None:
     async def work(pharmacy: Pharmacy) -> None:
         async def ways(**named: str) -> list[list[str]]:
