@@ -107,6 +107,8 @@ class _Writer:
             },
             "entity": self._entities(entry),
         }
+        if claimed := entry.get("claimed_time"):
+            event["period"] = {"start": claimed, "end": claimed}
         if why_not:
             event["outcomeDesc"] = why_not
         if is_whole:

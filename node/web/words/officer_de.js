@@ -345,6 +345,7 @@ export default {
   'task.erasure': 'Löschung',
   'readings.basis': 'Grundlage',
   'readings.emergency': 'Notfall',
+  'readings.outage': 'Notfall während eines Ausfalls, nach eigener Angabe am {time}',
   'readings.study': 'Studie',
   'readings.consent': 'Einwilligung',
   'readings.self': 'Eigene Unterlagen',

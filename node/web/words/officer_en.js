@@ -345,6 +345,7 @@ export default {
   'task.erasure': 'Erasure',
   'readings.basis': 'Basis',
   'readings.emergency': 'Emergency',
+  'readings.outage': 'Emergency during an outage, on {time} by their own word',
   'readings.study': 'Study',
   'readings.consent': 'Consent',
   'readings.self': 'Own records',

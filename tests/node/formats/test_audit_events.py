@@ -105,3 +105,12 @@ def test_an_event_that_lacks_something_does_not_meet_the_profile(name: str) -> N
     del event[name]
 
     assert faults(event)
+
+
+def test_a_read_without_a_quorum_has_its_claimed_time_as_the_period() -> None:
+    claimed_time = "2026-12-16T23:00:00.000Z"
+
+    event = event_of(claimed_time=claimed_time)
+
+    assert (event["period"], event["recorded"]) == ({"start": claimed_time, "end": claimed_time}, READ["served_time"])
+    assert "period" not in event_of()

@@ -14,6 +14,7 @@ const { html } = await load('pages/template.js');
 const { chosenIn, table, when } = await load('pages/staff/table.js');
 const { lacksOf } = await load('pages/staff/coverage.js');
 const { why } = await load('pages/staff/case_words.js');
+const { groundWithId } = await load('pages/staff/grounds.js');
 const { scaleOf } = await load('js/timeline.js');
 
 const NAMES = ['Ward 10', 'Ärzte', 'Ward 9', 'Zoll', 'Ward 2', 'Billing'];
@@ -251,4 +252,10 @@ test('a required text of only spaces is not sent', async () => {
     await doing(() => sent.push(value))({ type: 'submit', currentTarget: form, preventDefault() {} });
   }
   assert.deepEqual(sent, [' why ']);
+});
+
+test('the basis of a read during an outage says when it was made, because its row has the time of the report', () => {
+  const read = { action: 'read', outcome: 'ok', emergency: true, time: '2026-03-02T09:00:00Z' };
+  assert.equal(groundWithId(read), 'Emergency');
+  assert.match(groundWithId({ ...read, claimed_time: '2026-03-01T22:00:00Z' }), /during an outage, on (1 Mar|Mar 1,) 2026/);
 });

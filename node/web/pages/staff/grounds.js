@@ -66,6 +66,7 @@ function byDecider(line) {
  */
 export function groundOf(line) {
   if (line.outcome !== 'ok') return '';
+  if (line.claimed_time) return words('readings.outage', { time: time(line.claimed_time) });
   if (line.emergency || line.case) return words('readings.emergency');
   if (line.ground) return words(`ground.${line.ground}`);
   if (line.study) return words('readings.study');
