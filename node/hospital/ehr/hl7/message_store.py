@@ -141,6 +141,7 @@ class Hl7MessageStore:
         self._repeats = RepeatedAdtFilter(self._data_keys)
         self._arriving_after_move = set[tuple[bytes, str]]()
         self._stored_early = BoundedCache[bytes, _ClinicalMessage](_STORED_EARLY_MAX)
+        self._refused_together = BoundedCache[str, bool](_STORED_EARLY_MAX)
         self.embedded_cda_count = 0
         self.unknown_document_types = UnknownCodeCounts()
 
@@ -310,6 +311,7 @@ class Hl7MessageStore:
         move = await in_thread(self._moved_visits.find_move, mrns[0], notice, reads_only=True)
         if move is None:
             self._arriving_after_move.discard((chart, clinical.name))
+            alike = () if self._refused_together.pop(clinical.name) else alike
             if later := await in_thread(self._convert_while_new, alike, notice.kind, chart, clinical.name):
                 try:
                     if made := await self._ingest_messages(chart, mrns, clinical, *later):
@@ -318,6 +320,8 @@ class Hl7MessageStore:
                     # Unless the ledger has not decided, a later message may be the cause. Alone, each gets its answer.
                     if error.code.startswith("tx."):
                         raise
+                for each in later:  # Each further joint refusal would be an entry in the patient's trail.
+                    self._refused_together.put(each.name, True)
             return await self._ingest_messages(chart, mrns, clinical)
         # After an error, this stays until the inbox tries again: the ledger may get the record meanwhile.
         self._arriving_after_move.add((chart, clinical.name))

@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from caretrace.protocol.members import ReplaceKeys
+from caretrace.protocol.people import ChooseMember
 from node.hospital.ehr.hl7 import inbox
 from node.hospital.records.conversion import converter
 from node.hospital.records.conversion.converter import RecordConverter
@@ -16,10 +17,12 @@ from node.hospital.records.ingest import executor
 from node.hospital.records.ingest.registrations import RecordRegistrationWorker
 from node.hospital.records.store.derivation_table import iter_chart_versions
 from node.hospital.vault.errors import BlobDamagedError
-from tests.support.clinical_files import ccd, hl7_message
+from tests.support.clinical_files import ccd, encoded, hl7_message
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA
-from tests.support.small_ledger import Actor, of_member
+from tests.support.fixtures.ehr_sync_fixtures import MAX
+from tests.support.provisions import provision
+from tests.support.small_ledger import Actor, of_member, service
 
 FEED = {"mllp": "127.0.0.1:2575", "mllp_store": ("ADT", "ORU"), "mllp_ack": "received"}
 POTASSIUM = "2823-3^Potassium^LN"
@@ -102,6 +105,35 @@ async def test_a_result_that_says_something_else_of_its_patient_is_stored_alone(
 
     assert height_of(town) - before == 3
     assert town.north.ehr.inbox.outcomes == {"stored": 5}
+
+
+async def test_a_result_that_the_ledger_refuses_keeps_none_of_its_neighbours_from_being_stored(town):
+    assert town.chain.do("identity.choose_member", ChooseMember(None), [PIA, service("south")], "south").code == "ok"
+    only_laboratory = provision(
+        members=("north",), actions=("correct",), purposes=("TREAT",), categories=("laboratory",)
+    )
+    town.chain.grant(PIA, only_laboratory, "south")
+    before = height_of(town)
+
+    await store(town, report(1, 1), report(2, 2), report(3, 3), report(4, 4, (X_RAY,)), report(5, 5))
+
+    assert town.north.ehr.inbox.outcomes == {"stored": 4, "withheld": 1}
+    assert height_of(town) - before == 6  # The joint refusal is in her trail once. Then each has its own answer.
+    await convert(town)
+    assert await town.search("Observation") == ["Potassium 1", "Potassium 2", "Potassium 3", "Potassium 5"]
+
+
+async def test_a_result_with_another_patient_s_letter_is_parked_and_its_neighbours_are_stored(town):
+    town.chain.register(MAX)
+    await town.north.mrn_index.link(MAX.key, ["urn:oid:2.999.1|4712"])
+    letter = ccd(("30954-2", LETTERS_POTASSIUM)).replace(b"4711", b"4712")
+    attached = f"OBX|2|ED|11502-2^Report^LN||^text^xml^Base64^{encoded(letter)}||||||F"
+
+    await feed(town, report(1, 1), report(2, 2), report(3, 3, more=[attached]), report(4, 4))
+
+    parked = town.north.ehr.inbox._queue.entries.values()
+    assert [each.failure.code for each in parked] == ["patient.another"]
+    assert await town.search("Observation") == ["Potassium 1", "Potassium 2", "Potassium 4", "gap"]
 
 
 async def test_a_damaged_original_keeps_none_of_its_neighbours_from_being_converted(town, monkeypatch):
