@@ -279,8 +279,9 @@ class TransactionRelay:
 
         Each step is done for all of them before the next, so that the signatures are verified in one run.
         """
-        verified = self._each(self._verified, self._each(self._decoded, envelopes))
-        return self._each(partial(self._added, is_from_client=is_from_client), verified)
+        now_ms = self._now_ms()
+        verified = self._each(self._verified, self._each(partial(self._decoded, now_ms), envelopes))
+        return self._each(partial(self._added, now_ms, is_from_client=is_from_client), verified)
 
     def _each(
         self, step: Callable[[T], Transaction | TransactionRejection], inputs: Iterable[T | TransactionRejection]
@@ -295,8 +296,8 @@ class TransactionRelay:
                 results.append(TransactionRejection(error.code, str(error), getattr(error, "field", "")))
         return results
 
-    def _decoded(self, envelope: bytes) -> Transaction | TransactionRejection:
-        transaction = decode_includable_transaction(envelope, self._chain.genesis.chain_id, self._now_ms() // 1000)
+    def _decoded(self, now_ms: int, envelope: bytes) -> Transaction | TransactionRejection:
+        transaction = decode_includable_transaction(envelope, self._chain.genesis.chain_id, now_ms // 1000)
         if self._chain.ledger.is_replay(transaction.id, transaction.body.not_after_s):
             return TransactionRejection("tx.replayed", "this transaction is already on the ledger")
         return transaction
@@ -305,7 +306,7 @@ class TransactionRelay:
         self.verify([transaction])
         return transaction
 
-    def _added(self, transaction: Transaction, *, is_from_client: bool = False) -> Transaction:
+    def _added(self, time_ms: int, transaction: Transaction, *, is_from_client: bool = False) -> Transaction:
         if transaction.id in self._mempool:
             return transaction
         chain = self._chain
@@ -314,7 +315,6 @@ class TransactionRelay:
         check_payer(transaction, state)
         # Use the current time, because in an idle network the last block may be minutes old. The quota may have reset
         # since.
-        time_ms = self._now_ms()
         check_denial_limit(transaction, state, chain.genesis.parameters, time_ms // 1000)
         if is_from_client:
             check_delegate_exclusions(transaction, state, time_ms // 1000)
@@ -375,9 +375,11 @@ class TransactionRelay:
         count = len(queue)
         oldest = [queue.popleft() for _ in range(min(VERIFY_CHUNK, count))]
         new = {leaf: envelope for envelope in oldest if not self._has_seen(leaf := envelope_leaf(envelope))}
-        decoded = [result for result in self._each(self._decoded, new.values()) if isinstance(result, Transaction)]
+        now_ms = self._now_ms()
+        results = self._each(partial(self._decoded, now_ms), new.values())
+        decoded = [result for result in results if isinstance(result, Transaction)]
         verified = list(takewhile(self._is_signed, decoded))
-        self._each(self._added, verified)
+        self._each(partial(self._added, now_ms), verified)
         if len(verified) < len(decoded):
             # Attack: a peer sends invalid envelopes at full speed, because each costs us a verification. An honest node
             # only sends envelopes that it has verified.
