@@ -208,10 +208,16 @@ class LaneWorker(Worker[Key]):
         self._nursery: trio.Nursery | None = None
         # The first job of each lane is running.
         self._lanes: dict[Hashable, dict[Key, None]] = {}
+        self._watchers = trio.lowlevel.ParkingLot()
 
     @abstractmethod
     def lane_of(self, key: Key) -> Hashable:
         """Return the lane of a job. This must not block."""
+
+    async def wait_for_attempt(self, key: Key) -> None:
+        """Wait while a job is running, or waits for its turn."""
+        while key in self._lanes.get(self.lane_of(key), ()):
+            await self._watchers.park()
 
     @override
     async def run(self) -> None:
@@ -221,6 +227,7 @@ class LaneWorker(Worker[Key]):
         finally:
             self._nursery = None
             self._lanes.clear()
+            self._watchers.unpark_all()
 
     @override
     async def _run_jobs(self, keys: Sequence[Key]) -> None:
@@ -242,6 +249,7 @@ class LaneWorker(Worker[Key]):
             key = next(iter(jobs))
             await self._pausing_after_disk_errors(partial(super()._run_jobs, [key]))
             del jobs[key]
+            self._watchers.unpark_all()
             if key in self.pending:
                 self._wake.set()  # The time of the next retry has changed.
         del self._lanes[lane]

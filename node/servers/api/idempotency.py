@@ -55,7 +55,7 @@ REPEATABLE = frozenset(
     {
         # A transaction counts once by its id, and the others set a state.
         *("POST /v1/transactions", "POST /v1/sponsor", "POST /v1/ledger/prune", "POST /v1/counter/tasks"),
-        *("POST /v1/officer/tables", "POST /v1/patient-numbers"),
+        *("POST /v1/officer/tables", "POST /v1/patient-numbers", "POST /v1/records/{record}/convert"),
         # The access log knows an event that it has already.
         *("POST /v1/audit/events", "POST /v1/audit/messages", "POST /v1/audit/lines"),
         *("POST /received", "POST /emergencies", "POST /enrolment", "POST /gateway-report"),

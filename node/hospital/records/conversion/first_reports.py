@@ -51,7 +51,7 @@ def _parse_small_message(components: IngestComponents, version: bytes) -> Parsed
         return parsed if starts_like_hl7v2(parsed.content) else None
     content = b"".join(held.content(version, entry))
     if starts_like_hl7v2(content) and (parsed := parse_original(content, held.conversion_settings)):
-        held.just_parsed.put(version, parsed)
+        held.keep_parsed(version, parsed)
         return parsed
     return None
 

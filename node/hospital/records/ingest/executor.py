@@ -212,7 +212,7 @@ class IngestExecutor:
         elif step.delivery.original and step.decision.verdict in ADDING:  # It is a message.
             self._components.held.just_ingested.put(version, search_fields_of(resource, step.metadata.categories))
         if step.delivery.original:
-            self._components.held.just_parsed.put(version, step.delivery.original)
+            self._components.held.keep_parsed(version, step.delivery.original)
 
     def version_number(self, first: str, version: bytes) -> int:
         """Return the position of a version, from 1. A pending version is the next one."""

@@ -489,7 +489,7 @@ class IngestService:
         facts = changed(delivery.facts, arrival="amended") if metadata.amends else delivery.facts
         await in_thread(known.keep_content, record, metadata.patient, first, facts, delivery.resource)
         if delivery.original:
-            self._components.held.just_parsed.put(record, delivery.original)
+            self._components.held.keep_parsed(record, delivery.original)
         if inherited.excluded:
             await self._components.part_links.link(
                 metadata.patient, {IdKind.RECORD.parse(each): [record] for each in inherited.excluded}

@@ -1,6 +1,7 @@
 """The messages that wait for one chart share their blocks. The chart is the same as if each took its own."""
 
 import json
+import math
 import re
 from dataclasses import replace
 from random import Random
@@ -8,6 +9,7 @@ from random import Random
 import pytest
 import trio
 
+from caretrace.protocol.ids import IdKind
 from caretrace.protocol.members import ReplaceKeys
 from caretrace.protocol.people import ChooseMember
 from node.hospital.ehr.hl7 import inbox
@@ -17,6 +19,8 @@ from node.hospital.records.ingest import executor
 from node.hospital.records.ingest.registrations import RecordRegistrationWorker
 from node.hospital.records.store.derivation_table import iter_chart_versions
 from node.hospital.vault.errors import BlobDamagedError
+from node.servers.api import record_review
+from tests.support.api_server import operating, services_of, until
 from tests.support.clinical_files import ccd, encoded, hl7_message
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA
@@ -85,6 +89,22 @@ async def test_ten_waiting_results_take_one_block_to_store_and_one_to_convert(to
     assert (stored - before, height_of(town) - stored) == (1, 1)
     assert town.north.ehr.inbox.outcomes == {"stored": 10}
     assert await town.search("Observation") == sorted(f"Potassium {order}" for order in range(1, 11))
+
+
+async def test_an_import_that_awaits_its_conversions_lets_them_share_their_blocks(town, tmp_path, monkeypatch):
+    monkeypatch.setattr(record_review, "WORKER_WAIT_S", math.inf)
+    monkeypatch.setattr(converter, "TOGETHER_MAX", 2)
+    await store(town, *(report(order, order) for order in range(1, 5)))
+    last = IdKind.RECORD.id([*town.north.conversions.pending][-1])
+    before = height_of(town)
+
+    async with operating(services_of(town.north, town.chain), tmp_path / "s") as api, trio.open_nursery() as nursery:
+        nursery.start_soon(convert, town)
+        await until(lambda: town.north.conversions._lanes)
+        response = await api.post(f"/v1/records/{last}/convert")
+        assert not town.north.conversions.pending
+
+    assert (len(response.json()["derived"]), height_of(town) - before) == (2, 2)
 
 
 async def test_a_correction_waits_for_the_block_of_the_results_before_it(town):

@@ -96,6 +96,18 @@ async def test_results_by_mllp_take_one_parse_and_two_blocks(town, monkeypatch):
 
 
 @pytest.mark.slow
+async def test_each_message_of_a_backlog_takes_one_parse(town, monkeypatch):
+    parses = spy_on(monkeypatch, hl7, "parse")
+    town.stop()
+
+    for value in range(20):
+        await town.ingest(oru((f"Test {value}", value, "F")))
+    await town.north.conversions.step()
+
+    assert (parses.call_count, len(await town.search("Observation"))) == (20, 20)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("wrap", [bytes, lambda each: json.dumps(letter(each)).encode()], ids=["file", "attachment"])
 async def test_an_exclusion_of_imaging_covers_a_summary_that_only_repeats_an_x_ray(town, wrap):
     summaries = [await town.ingest(wrap(ccd(X_RAY, own_id=each, day=f"2026030{each}"))) for each in "12"]
