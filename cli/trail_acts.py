@@ -6,6 +6,7 @@ An *act* is what somebody did in one go. A terminal shows one row for it, althou
   an import would push all reads out of sight. Up to three with their own transactions stay apart.
 * A read begins with a list of the patient's records. That listing belongs to the read if it is at most a minute away,
   and is by the reader or by the reader's hospital, in whose name a node logs what is asked on its socket.
+* A stop belongs to the revocations that it has caused, because only those name the recipient.
 
 Pipes, files and ``--verbose`` have every entry. An action without words here is shown by its name, and never left out.
 
@@ -134,7 +135,10 @@ class ActNames(NamedTuple):
 def group_into_acts(entries: Sequence[Entry]) -> Iterator[list[Entry]]:
     """Yield the entries of each act, in their order."""
     runs = list[list[Entry]]()
+    revoking = {entry.transaction for entry in entries if entry.action == "revoke"}
     for entry in _without_listings_of_reads(entries):
+        if entry.action == "stop-sharing" and entry.transaction in revoking:
+            continue
         if not runs or not _is_same_act(runs[-1][-1], entry):
             runs.append([])
         runs[-1].append(entry)

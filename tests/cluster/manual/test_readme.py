@@ -83,7 +83,7 @@ def test_a_terminal_shows_what_the_readme_shows_and_its_program_then_reads_the_n
     assert [each.returncode for each in results] == EXIT_CODES, results
     assert (folder / "copy").read_bytes() == note
     _, table, caveats = results[-1].stdout.split("\n\n")
-    assert (len(TRAIL_ROW.findall(table)), len(caveats.splitlines())) == (7, 1)
+    assert (len(TRAIL_ROW.findall(table)), len(caveats.splitlines())) == (6, 1)
     shown = "".join(f"$ {each.args}\n{each.stdout}" for each in results[-COMMANDS_WITH_OUTPUT:])
     if os.environ.get("RENEW_OUTPUTS"):
         renewed = README.read_text("utf-8").replace(f"```console\n{BLOCKS['console']}", f"```console\n{shown}")
