@@ -22,6 +22,7 @@ from caretrace.keys.did import encode_did, parse_did
 from caretrace.operations import goods
 from caretrace.protocol.access import AccessServed, ReadsServed, RecordsDisclosed
 from caretrace.protocol.codec import parse_typed_id, typed_id
+from caretrace.protocol.codes import emergency_categories
 from caretrace.protocol.consent import ChangeCareTeam, Exclude
 from caretrace.protocol.emergency import OpenEmergency, SealedWords
 from caretrace.protocol.erasure_certificate import HOLDERS
@@ -32,6 +33,7 @@ from caretrace.protocol.record import RequestCorrection
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.study import RegisterStudy, SetResearchRule, StudyTerms, WithdrawFromStudy
 from caretrace.protocol.transaction import derived_id
+from caretrace.protocol.versions import RELEASED
 from node.hospital.access_log.entries import OFFICES_SOURCE, OWN_SOURCE
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.servers.api.app import DOCUMENTATION, create_app, declared_routes
@@ -577,7 +579,7 @@ async def told_of(secret: Secret, clinic: Clinic, client: httpx.AsyncClient, who
             body = check | {"as": DID} if route.path == "/v1/consents/check" else clinic.bodies.get(route.name)
             answer = await client.request(route.method, path, params=query, json=body, auth=By(who))
             assert answer.status_code != 500, (route.name, answer.text)
-            text = f"{answer.text} {answer.content.hex()}"
+            text = f"{answer.text.replace(_EVERY_CATEGORY, '')} {answer.content.hex()}"
             asked = f"{path} {body}"
             is_about_it = ids is not clinic.ids and re.search(r"\{(record|access|key|tx_id)\}", route.path)
             is_telling = (
@@ -588,6 +590,8 @@ async def told_of(secret: Secret, clinic: Clinic, client: httpx.AsyncClient, who
     return told
 
 
+_EVERY_CATEGORY = ",".join(f'"{each}"' for each in emergency_categories(RELEASED))
+"""An emergency names these, whatever the chart has."""
 _TELLING = (
     "GET /v1/labels",
     "POST /v1/consents/check",
