@@ -80,10 +80,11 @@ class Chart:
         self.keys.has = lambda _: True  # The records have no contents, but none of them is lost.
         self.table = DerivationTable(self.keys)
         self.misfiled = set[bytes]()
+        self.twins = RestrictedTwins()
 
     def reader(self) -> DerivedRestrictionReader:
         return DerivedRestrictionReader(
-            self.state, "north", self.keys, self.misfiled.__contains__, lambda *_: RestrictedTwins()
+            self.state, "north", self.keys, self.misfiled.__contains__, lambda *_: self.twins
         )
 
     def facts_of(self, version: bytes) -> RecordFacts:
@@ -201,6 +202,15 @@ def excluded(version: bytes) -> Fact:
 
 def misfiled(version: bytes) -> Fact:
     return lambda chart: chart.misfiled.add(version)
+
+
+def twins(**found: Any) -> Fact:
+    """What North has found to repeat the facts that Pia has hidden or erased."""
+    return lambda chart: setattr(chart, "twins", RestrictedTwins(**found))
+
+
+def contents_lost(chart: Chart) -> None:
+    chart.keys.has = lambda _: False
 
 
 def unassigned(*records: bytes) -> Fact:

@@ -23,6 +23,7 @@ FORMS = ConsentForms(
     {
         "OUT": "opt-out",
         "IN": "opt-in",
+        "OPT-OUT WITHDRAWN": "opt-in",
         "SMS": "unrelated",
         "TABLE": {"NO": "opt-out", "YES": "opt-in"},
         "BY STATUS": {"rejected": "opt-in", "active": "opt-out"},
@@ -193,6 +194,7 @@ def test_a_segment_in_standard_codes(original, expected):
         (segment("IN", "ZZ9"), "undecided"),
         (segment("IN", "DECLINED"), "undecided"),
         (segment("IN", ""), "unknown"),
+        (segment("OPT-OUT WITHDRAWN", ""), "unknown"),
         (segment("TABLE", "NO"), "opt-out"),
         (segment("TABLE", "YES"), "opt-in"),
         (segment("TABLE", "A"), "undecided"),

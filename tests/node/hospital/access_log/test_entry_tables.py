@@ -208,6 +208,14 @@ def test_a_changed_proof_of_one_entry_is_refused(changes):
     {
         "of the EHR": (LINE, "nurse", {"origin": "ehr", "actor_role": "nurse", "purpose": "TREAT"}, "record"),
         "without role and purpose": (replace(LINE, purpose=""), "", {"actor_role": None, "purpose": None}, "record"),
+        "another hospital's staff": (
+            replace(LINE, source=OFFICES),
+            "nurse, as staff of east",
+            {"actor_role": "nurse", "actor_member": "east"},
+            "record",
+        ),
+        "the own staff": (replace(LINE, source=OFFICES), "nurse", {"actor_role": "nurse"}, "actor_member"),
+        "an EHR names no hospital": (LINE, "a, as staff of b", {"actor_role": "a, as staff of b"}, "actor_member"),
         "a repeated opening": (REPEATED, "", {"origin": "repeat", "record": REPEATED.what.split()[0]}, "what"),
     },
 )
@@ -334,6 +342,7 @@ MISFILED = {"act": "read-misfiled", "source": OFFICES, "what": "record, while it
         "another act": (MISFILED | {"act": "read"}, None),
         "an EHR reports a refused opening": (BLOCKED | {"source": "ehr"}, None),
         "an EHR reports a misfiled read": (MISFILED | {"source": "ehr"}, None),
+        "a role that names it": ({"source": OFFICES, "role": "nurse, as staff of east"}, "east"),
     },
 )
 def test_which_entries_state_the_readers_hospital(changes, member):

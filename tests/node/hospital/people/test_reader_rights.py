@@ -144,6 +144,8 @@ def test_what_his_own_hospital_tells_him(facts, restrictions, expected):
         "protected, and a block": ("north", [treatment(), BLOCK], PROTECTED, "excluded", True),
         "protected at his own hospital": ("south", [treatment()], PROTECTED, None, False),
         "frozen": ("north", [CONSENT], FROZEN, None, False),
+        "she may have opted out": ("north", [CONSENT], {"is_paused": True}, None, True),
+        "single records are in doubt": ("north", [CONSENT], {"doubts": frozenset({"scan"})}, None, True),
         "a topic is excluded in one of two charts": (
             "north",
             [CONSENT, TOPIC_ELSEWHERE],

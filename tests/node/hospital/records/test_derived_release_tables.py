@@ -1,6 +1,6 @@
 """What an original and its derived records mean for each other's release (docs/spec/conversion.md, Release)."""
 
-from node.hospital.records.store.derivation_table import ConversionRoleFlags
+from node.hospital.records.store.derivation_table import STAND_IN_PREFIX, ConversionRoleFlags
 from tests.support.given_conversions import (
     CORRECTION,
     DAY,
@@ -9,6 +9,7 @@ from tests.support.given_conversions import (
     SECOND_LETTER,
     SECOND_RESULT,
     chart_with,
+    contents_lost,
     conversion,
     derived,
     destroyed,
@@ -21,6 +22,7 @@ from tests.support.given_conversions import (
     original,
     stored,
     together,
+    twins,
     unassigned,
     unconverted,
 )
@@ -81,6 +83,11 @@ def facts_to_permit(version, *facts):
         "the pointer of its original cannot be read": ([original(**UNREADABLE), derived()], DAMAGED),
         "only its links are known": ([original(**UNREADABLE), derived(), linked(LETTER, RESULT)], DAMAGED),
         "another original is readable": ([original(**UNREADABLE), original(SECOND_LETTER), derived(of=BOTH)], OPEN),
+        "it is the twin of an erased fact": ([original(), derived(), twins(erased={RESULT})], ONLY_PIA),
+        "its unreadable original is a hidden record's twin": (
+            [original(**UNREADABLE), derived(), twins(denied={LETTER: {SECOND_LETTER: True}})],
+            DAMAGED,
+        ),
         "another hospital is its custodian": ([original(), derived(custodian="south"), misfiled(LETTER)], OPEN),
         "a predecessor was": (
             [on_ledger(merged("west", into="north")), original(), derived(custodian="west"), misfiled(LETTER)],
@@ -106,6 +113,7 @@ def after_erased_version(name, **more):
     {
         "the quoted original is here": ([QUOTING], OPEN),
         "it is erased": ([QUOTING, erased(SECOND_LETTER)], ONLY_PIA),
+        "it is the twin of an erased one": ([QUOTING, twins(erased={SECOND_LETTER})], ONLY_PIA),
         "it is another patient's": ([QUOTING, misfiled(SECOND_LETTER)], MISFILED),
         "the ledger lacks it": ([original(), derived(quotes=(LOST,))], OPEN),
         "its pointer cannot be read": (
@@ -132,6 +140,7 @@ def test_a_record_needs_all_that_it_quotes(facts, readers):
     {
         "all its facts are here": ([LETTER_WITH_RESULT], OPEN),
         "one of them is erased": ([LETTER_WITH_RESULT, erased(RESULT)], ONLY_PIA),
+        "one of them is the twin of an erased fact": ([LETTER_WITH_RESULT, twins(erased={RESULT})], ONLY_PIA),
         "an earlier release stored it without a role": (
             [stored(LETTER), conversion(), derived(), linked(LETTER, RESULT), erased(RESULT)],
             ONLY_PIA,
@@ -156,6 +165,8 @@ ERASED_FACT = together(EARLIER_FACT, erased(RESULT))
     {
         "she has erased a fact": ([ERASED_FACT, unconverted()], IN_DOUBT),
         "she has excluded one by its id": ([EARLIER_FACT, excluded(RESULT), unconverted()], IN_DOUBT),
+        "she has hidden one that can have twins": ([twins(has_facts=True), unconverted()], IN_DOUBT),
+        "its content is lost, so that it is never converted": ([ERASED_FACT, unconverted(), contents_lost], OPEN),
         "she has done neither": ([EARLIER_FACT, unconverted()], OPEN),
         "she has erased a record that is no fact": ([stored(RESULT), erased(RESULT), unconverted()], OPEN),
         "the conversion has begun": ([ERASED_FACT, unconverted(), conversion(is_done=False)], IN_DOUBT),
@@ -534,3 +545,19 @@ def test_a_stand_in_needs_one_allergy_that_is_neither_erased_nor_excluded(
     assert sorted(({*each.together} - {LETTER} for each in limits.through_originals), key=sorted, reverse=True) == (
         excluded_with
     )
+
+
+LABELLED_STAND_IN = together(
+    PRIVATE_LETTER, conversion(), derived(STAND_IN, f"AllergyIntolerance/{STAND_IN_PREFIX}1", "allergy")
+)
+
+
+def test_the_stand_in_of_a_labelled_allergy_lacks_its_originals_labels_and_is_no_fact_for_studies():
+    limits = chart_with(LABELLED_STAND_IN).limits_of(STAND_IN)
+
+    assert [bool(each.labels) for each in limits.through_originals] == [False]
+    assert limits.is_text
+
+
+def test_a_stand_in_is_only_for_the_patient_once_she_has_erased_its_original():
+    assert who_gets(STAND_IN, LABELLED_STAND_IN, erased(LETTER)) == ONLY_PIA

@@ -5,7 +5,7 @@ The functions at the top repeat the specification's formulas. North keeps Pia's 
 
 import hmac
 
-from caretrace.protocol.codes import SENSITIVITIES, labels_within, sensitivities_of
+from caretrace.protocol.codes import SENSITIVITIES, TELLS_TOPIC, labels_within, sensitivities_of
 from caretrace.protocol.members import Remove, SetTreatmentGround
 from node.hospital.records.labels.rules import (
     LabelPlaceholderResolver,
@@ -342,6 +342,21 @@ def test_each_of_64_provisions_has_room_for_eight_tags(count, more):
     exclusion = written(deny(*[permit(**about("HIV"))] * 63, **about(*TOPICS[:count])))
 
     assert exclusion.tags == (*map(tag, TOPICS[:count]), *more)
+
+
+@table(
+    "inner, is_exclusion, tells",
+    {
+        "an exclusion": (0, True, True),
+        "a denial in a grant": (0, False, False),
+        "room for 14 tags": (35, True, True),
+        "the padding needs all 13": (38, True, False),
+    },
+)
+def test_only_an_exclusion_with_room_lets_other_hospitals_learn_its_topic(inner, is_exclusion, tells):
+    denial = written(deny(*[permit(**about("STD"))] * inner, **about("HIV")), is_exclusion=is_exclusion)
+
+    assert (TELLS_TOPIC in denial.tags) is tells
 
 
 def test_custodians_get_their_tags_first_if_not_all_keys_fit():

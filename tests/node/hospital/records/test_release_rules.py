@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from caretrace.protocol.access import RequestAccess
-from caretrace.protocol.codes import EMERGENCY_CATEGORIES
+from caretrace.protocol.codes import EMERGENCY_CATEGORIES, TELLS_TOPIC
 from caretrace.protocol.consent import Exclude, Grant, Period, Revoke
 from caretrace.protocol.members import SetTreatmentGround
 from caretrace.protocol.people import Delegate, RegisterPatient
@@ -177,6 +177,50 @@ def excluded_before_a_move(world):
     return {"related_charts": RelatedCharts(linked=(OTHER_CHART.key,), moved=((world.record, former),))}
 
 
+def denying_allergies(world, *, is_hidden):
+    """The record says "no known allergy", and she has two."""
+    allergies = [world.add_record("allergy") for _ in range(2)]
+    if is_hidden:
+        world.exclude(world.pia, records=(allergies[0],))
+    facts = (replace(FEBRUARY, categories=("allergy",), together=(each,)) for each in allergies)
+    return {"allergies": tuple((world.pia.key, each) for each in facts)}
+
+
+def ending_soon(world, **criteria):
+    return provision("deny", period=Period(None, world.time_s + 60), **{"categories": ("laboratory",)} | criteria)
+
+
+def still_in_force(world, *rules):
+    """The ledger's time is ahead, so that these rules have ended only there."""
+    real_s = world.time_s
+    world.wait(120)
+    return {"unended": tuple((each, real_s) for each in rules)}
+
+
+def unended_exclusion(world, chart, *, in_emergencies=True, **criteria):
+    denials = [ending_soon(world, practitioners=named, **criteria) for named in ((), (DORA.key,))]
+    outcomes = [world.do("consent.exclude", Exclude(each, in_emergencies), [chart]) for each in denials]
+    return still_in_force(world, *map(id_of, outcomes))
+
+
+def unended_exception(world, chart):
+    grant = sharing_with("north", "south", "west", "east", provisions=(ending_soon(world),))
+    return still_in_force(world, id_of(world.do("consent.grant", Grant(grant, None), [chart])))
+
+
+def unended_exception_for_colleagues(world):
+    colleagues = {member: Actor(f"a colleague at {member}") for member in ("south", "east")}
+    for member, colleague in colleagues.items():
+        world.enrol(colleague, member)
+    named = tuple(each.key for each in colleagues.values())
+    grant = provision(practitioners=named, purposes=("TREAT",), provisions=(ending_soon(world),))
+    return still_in_force(world, world.grant(grant))
+
+
+def consent_for_west(world):
+    world.grant(sharing_with("west"))
+
+
 REASONS = {
     "nothing": lambda _: {},
     "erased": lambda _: {"closed": "record.erased"},
@@ -219,6 +263,25 @@ REASONS = {
     "damaged": lambda _: {"closed": "record.damaged"},
     "by_dora": consent_by_dora,
     "dora_frozen": lambda _: {"frozen_account": DORA.key},
+    "in_doubt": lambda _: {"is_in_doubt": True},
+    "scan": lambda _: {"is_scan": True},
+    "treats": lambda world: world.admit(world.pia, "north"),
+    "hidden_allergy": lambda world: denying_allergies(world, is_hidden=True),
+    "open_allergies": lambda world: denying_allergies(world, is_hidden=False),
+    "telling": lambda world: world.exclude(OTHER_CHART, tags=(TOPIC, TELLS_TOPIC)),
+    "about_it": lambda _: {"is_sensitive": True, "told_tags": ((OTHER_CHART.key, (TOPIC,)),)},
+    "about_another": lambda _: {"is_sensitive": True, "told_tags": ((OTHER_CHART.key, ()),)},
+    "revoked": lambda world: world.revoke(world.consent),
+    "west_too": consent_for_west,
+    "lapsed": lambda world: {"lapsed": frozenset({world.consent})},
+    "lapsed_study": lambda world: {"lapsed": frozenset({world.study_id})},
+    "unended": lambda world: unended_exclusion(world, world.pia),
+    "unended_ordinarily": lambda world: unended_exclusion(world, world.pia, in_emergencies=False),
+    "unended_for_notes": lambda world: unended_exclusion(world, world.pia, categories=("note",)),
+    "unended_there": lambda world: unended_exclusion(world, OTHER_CHART),
+    "unended_but": lambda world: unended_exception(world, world.pia),
+    "unended_but_there": lambda world: unended_exception(world, OTHER_CHART),
+    "unended_for_colleagues": unended_exception_for_colleagues,
     "misfiled": lambda _: {"closed": "record.misfiled"},
     "message": lambda _: {"is_original": True, "closed_to_others": "record.raw_message"},
     "unconverted_message": lambda _: {"is_original": True, "closed_to_others": "record.not_converted"},
@@ -304,6 +367,30 @@ misfiled+of_two_originals     misfiled misfiled misfiled  misfiled misfiled  mis
 misfiled+protected            misfiled misfiled misfiled  misfiled denied    misfiled  misfiled misfiled
 message                       .        .        .         raw      raw       raw       raw      no-view/.
 unconverted_message           .        .        .         gap/.    gap/.     gap/.     gap      no-view/.
+
+in_doubt                      .        .        .         .        doubt     .         .        .
+in_doubt+treats+from_july     .        .        .         denied   doubt     .         denied   .
+in_doubt+by_dora              .        .        .         .        .         .         .        .
+in_doubt+by_dora+dora_frozen  .        frozen   frozen    frozen   doubt     .         frozen   frozen
+scan                          .        .        .         .        .         .         .        .
+scan+linked+topic             .        .        .         .        doubt     .         .        .
+hidden_allergy                .        denied   denied    denied   denied    denied    denied   denied
+open_allergies                .        .        .         .        .         .         .        .
+linked+telling+sensitive      .        doubt    doubt     doubt    doubt     doubt     doubt    doubt
+linked+telling+about_it       .        doubt    doubt     doubt    doubt     doubt     doubt    doubt
+linked+telling+about_another  .        .        .         .        .         .         .        .
+
+lapsed                        .        .        denied    denied   .         .         denied   .
+lapsed_study                  .        .        .         .        .         .         .        denied
+unended                       .        denied   denied    denied   denied    denied    denied   denied
+west_too+unended_ordinarily   .        denied   denied    denied   denied    .         denied   denied
+unended_for_notes             .        .        .         .        .         .         .        .
+unended_there                 .        .        .         .        .         .         .        .
+linked+unended_there          .        denied   denied    denied   denied    denied    denied   denied
+revoked+unended_but           .        .        denied    denied   denied    .         denied   .
+lapsed+unended_but            .        .        denied    denied   denied    .         denied   .
+linked+unended_but_there      .        .        .         .        denied    .         .        .
+unended_for_colleagues        .        .        .         .        denied    .         .        .
 """
 (_, *WAYS), *ROWS = (line.split() for line in TABLE.splitlines() if line)
 

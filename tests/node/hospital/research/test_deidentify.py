@@ -9,6 +9,7 @@ import pytest
 from caretrace.clinical.encrypted_extracts import PatientExtracts
 from caretrace.clinical.extracts import TYPES, codes_at_paths, codes_of, to_json
 from node.formats.conversion.originals import convert_cda_or_hl7v2
+from node.formats.conversion.retractions import OUTDATED_NOTE
 from node.formats.fhir.elements import find_validation_errors, type_definition_of
 from node.formats.fhir.extensions import VISIT_CANCELLED
 from node.hospital.research.deidentify import Deidentifier, parse_source_resource
@@ -129,6 +130,8 @@ def test_a_date_passes_as_the_study_was_approved(dates, stated, passed):
     ("resource", "reason"),
     [
         (result("a", modifierExtension=[{"url": "urn:x", "valueBoolean": True}]), "an unknown status or modifier"),
+        (result("a", implicitRules="urn:x"), "an unknown status or modifier"),
+        (result("a", note=[{"text": OUTDATED_NOTE}]), "whose hospital has changed them"),
         (diagnosis("a", verified="ruled out"), "an unknown status or modifier"),
         (result("a", code=concept("urn:lab", "HBA1C")), "without a code of a known system"),
         (result("a", code=concept(LOINC, "4548-5")), "codes that are not valid"),
