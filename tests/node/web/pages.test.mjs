@@ -420,6 +420,13 @@ test('Home does not count a clinician as a reader who is excluded in emergencies
   }
 });
 
+test('each read of an outage shows when it happened, and when it was reported', async () => {
+  const reads = ['2026-04-15T12:00:00Z', '2026-03-15T12:00:00Z']
+    .map((claimed, i) => ({ ...LINE, record: `r-${i}`, emergency: true, claimed_time: claimed }));
+  const drawing = await page('seen', { ...own, '/v1/status': status, '/v1/consents': { consents: [] }, ...listing(...reads) });
+  assert.match(drawing.all('article')[0].wording, /Apr.*reported .*May.*after an outage.*Mar.*reported .*May/);
+});
+
 test('reads in an emergency have their own card, which names no consent', async () => {
   const consents = [{ consent: 'c-1', kind: 'consent', status: 'revoked', ended: '2026-05-01T10:01:00Z', provision: PROVISION }];
   const inEmergency = { ...LINE, record: 'r-2', category: 'condition', emergency: true, time: '2026-05-01T10:02:00Z' };

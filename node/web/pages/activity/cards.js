@@ -176,12 +176,12 @@ export function teamRow(here, { member, people }, isUnfolded) {
 }
 
 /**
- * A row for each line of a hospital's own log, and one for the lines of each block.
+ * A row for each line of a hospital's own log, and one for the lines of each block. An outage's reads keep their own times.
  * @param {any} here
  * @param {Line[]} lines
  */
 export function timeRows(here, lines) {
-  const groups = together(lines, (/** @type {Line} */ each) => each.line ?? `${each.height} ${basisOf(each) ?? each.emergency}`);
+  const groups = together(lines, (/** @type {Line} */ each) => each.line ?? `${each.height} ${each.claimed_time} ${basisOf(each) ?? each.emergency}`);
   return rows(groups, (/** @type {Line[]} */ same) => h('li', {}, same[0].line ? logRow(here, same) : blockRow(here, same)));
 }
 
@@ -211,6 +211,8 @@ function blockRow(here, same) {
   const { record, emergency, transaction } = line;
   const basis = basisOf(line);
   const isOneCall = here.offers('receipt') && same.every((each) => each.transaction === transaction);
-  return html`${timeAnd(line.time, [record && words('activity.kinds', { what: kindsOf(same) }), emergency && words('seen.inEmergency'), basis && words(`ground.${basis}`)])}
+  const about = [record && words('activity.kinds', { what: kindsOf(same) }), emergency && words('seen.inEmergency'), basis && words(`ground.${basis}`)];
+  const reported = line.claimed_time && words('seen.reported', { time: time(line.time) });
+  return html`${timeAnd(line.claimed_time ?? line.time, [...about, reported])}
     ${isOneCall ? html`<a class="to-receipt" href="#receipt/${transaction}">${words('seen.proof')}</a>` : blockLink(here, line)}`;
 }
