@@ -203,7 +203,7 @@ export default {
   'ended.unhide': 'Das Verbergen ist aufgehoben.',
   'proxy.records': 'Ihre Akte bei {hospitals}',
   'proxy.alsoHidden': 'auch Verborgenes',
-  'proxy.someHidden': 'auch was nur vor Personal verborgen ist',
+  'proxy.someHidden': 'außer was vor dieser Person verborgen ist',
   'proxy.guardian': '{records}, als Elternteil oder gesetzliche Vertretung',
   'proxy.mayMiss': 'Allergien und Warnhinweise können fehlen.',
   'proxy.askThere': 'Zum Beenden wenden Sie sich an dieses Krankenhaus.',

@@ -203,7 +203,7 @@ export default {
   'ended.unhide': 'Unhidden.',
   'proxy.records': 'Your {hospitals} records',
   'proxy.alsoHidden': 'including hidden ones',
-  'proxy.someHidden': 'including those hidden only from staff',
+  'proxy.someHidden': 'except those hidden from this person',
   'proxy.guardian': '{records}, as a parent or guardian',
   'proxy.mayMiss': 'Allergies and warnings may be missing.',
   'proxy.askThere': 'To stop this, ask that hospital.',

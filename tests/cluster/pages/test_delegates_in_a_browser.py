@@ -212,7 +212,7 @@ def choose_after_a_reload(phone: Browser, page: str, mia: str, left_out: str) ->
 
 def leave_the_ended_delegation(phone: Browser) -> None:
     phone.reload()
-    phone.see("#acts-ended", "You can no longer act for")
+    assert "in force" not in phone.see("#acts-ended", "You can no longer act for"), "a delegate's consents end too"
     check(phone, NO_LONGER)
     phone.press("#acts-ended button")
     phone.see("main[data-page=home] #week")
