@@ -68,7 +68,7 @@ def test_another_try_reuses_an_undecided_emergency_until_that_expires(network, f
 
     opened = network.ask(*EMERGENCY)
 
-    assert all("may yet open" in error["message"] for error in (first, second))
+    assert all("may yet open; do not wait" in error["message"] for error in (first, second))
     assert (opened["transaction"] == sent.id.hex()) == (fate != "expired")
 
 
