@@ -2,6 +2,7 @@
 import { getAll } from '../js/node.js';
 import { breakGlass } from '../js/records.js';
 import { words } from '../words/words.js';
+import { personOverview } from './matched_charts.js';
 import { justOpened } from './patient.js';
 import { choice, doing, h, icon, lead, say } from './view.js';
 
@@ -29,6 +30,7 @@ export function show(here) {
       say(words('glass.second'), true);
       return;
     }
+    if (opened?.in_outage) await openMatches(here, patient, reason, said);
     justOpened.add(patient);
     if (await here.go('patient', patient)) say(words(opened?.in_outage ? 'glass.doneInOutage' : 'glass.done'));
   });
@@ -44,6 +46,12 @@ export function show(here) {
           h('textarea', { name: 'words', required: true, maxlength: 500 })),
         second, h('button', { class: 'grave wide' }, words('glass.sign')))),
   ];
+}
+
+/** Without a quorum no treatment reads her matched charts, so each needs an emergency. The chart names any that stays closed. */
+async function openMatches({ me, network }, patient, reason, said) {
+  const { charts = [] } = await personOverview(me, { patient, overview: 'counts' }).catch(() => ({}));
+  await Promise.allSettled(charts.filter((chart) => chart !== patient).map((chart) => breakGlass(me, network, chart, reason, said)));
 }
 
 /** Why a second hospital must agree, whom to call, and the number to read to them. The form keeps what was typed. */

@@ -135,7 +135,7 @@ async function recordsOf(here, patient, isFromEhr) {
     return [heading(), h('div', { class: 'stack' }, refusal, offer)];
   }
   if (!emergency && !me.mayNotOpenEmergency) access.prepend(h('a', { class: 'no-print', id: 'break-glass', href: glass }, words('banner.breakGlass')));
-  const others = emergency && linkedCharts(here, emergency, file, cases, access);
+  const others = emergency && linkedCharts(here, emergency, file, cases, access, isInOutage);
   const records = recordsPlace(file, warnings, justOpened.delete(patient) || isFromEhr, others);
   return [
     heading(),
@@ -165,7 +165,7 @@ async function explainRefusal(me, patient, place) {
  * The person's other charts that an emergency does not open, and the hospitals that cannot tell. The function that is
  * returned calls its listener with them, and again until these hospitals answer, while `place` is on the page.
  */
-function linkedCharts({ me, names }, emergency, file, cases, place) {
+function linkedCharts({ me, names }, emergency, file, cases, place, isInOutage) {
   const listeners = [];
   let known = null;
   async function ask() {
@@ -173,7 +173,7 @@ function linkedCharts({ me, names }, emergency, file, cases, place) {
     // Their own hospital may tell no name.
     if (names.hasPatient(file.patient)) for (const { patient } of linked) names.matched.set(patient, names.patient(file.patient));
     const before = JSON.stringify(known);
-    known = { linked: linked.filter((each) => !isIncluded(file.overview, each, cases)), unanswered };
+    known = { linked: linked.filter((each) => !isIncluded(file.overview, each, cases, isInOutage)), unanswered };
     if (JSON.stringify(known) !== before) for (const listener of listeners) listener(known);
     if (unanswered.length) setTimeout(() => place.isConnected && ask(), NAME_AGAIN_MS);
   }
@@ -184,9 +184,9 @@ function linkedCharts({ me, names }, emergency, file, cases, place) {
   };
 }
 
-/** Whether an overview has all that an emergency could open of a linked chart. A treatment does not open a protected one. */
-function isIncluded({ charts = [], incomplete = [] }, { patient, member }, cases) {
-  const isWithheld = incomplete.some((gap) => gap.cause === 'not_released' && gap.member === member);
+/** Whether an overview has all that an emergency could open of a linked chart. A treatment opens no protected one, and none in an outage. */
+function isIncluded({ charts = [], incomplete = [] }, { patient, member }, cases, isInOutage) {
+  const isWithheld = isInOutage || incomplete.some((gap) => gap.cause === 'not_released' && gap.member === member);
   const hasEmergency = cases.some((each) => each.patient === patient && each.permits);
   return charts.includes(patient) && (hasEmergency || !isWithheld);
 }

@@ -22,6 +22,7 @@ from tests.support.fixtures.delegates_in_a_browser_fixtures import sign_in
 from tests.support.fixtures.pages_in_a_browser_fixtures import DESKTOP, SAID
 from tests.support.fixtures.staff_logins_in_a_browser_fixtures import import_records, log_in
 from tests.support.mixed_load import LoadedHospital
+from tests.support.pilot_pages import ENTER, open_chart_at_south
 from tests.support.running_network import RunningNetwork, running_network, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -315,3 +316,23 @@ def test_emergencies_work_with_two_of_four_hospitals_down_and_leave_each_trace_o
             network.run("start", "--background", "--home", str(network.place(name).home))
         each_read_is_in_the_trail_once(region)
         assert refusal_of_this_way(region) == "outage.none"
+
+
+def test_the_emergency_of_an_admitted_patient_also_opens_the_charts_that_her_treatment_has_read(tmp_path):
+    with running_network(tmp_path / "net", "--pilot", has_people=True) as pilot, browsing() as pc:
+        pc.resize(*DESKTOP)
+        open_chart_at_south(pc, pilot.cluster, "S8001")
+        pilot.kill("east", "west")
+        until(lambda: all(pilot.status(each).get("in_outage") for each in ("north", "south")))
+        # The page must not show what it has read before.
+        pc.forget_logins()
+        pc.open(f"http://{pilot.place('south').gateway}/")
+        log_in(pc, "Dr Kenji Ito")
+        pc.write("#search [name=number]", f"S8001{ENTER}")
+
+        pc.press("#break-glass")
+        pc.write("textarea", SAID)
+        pc.press("#glass button")
+
+        pc.see("#outage", "newest restrictions")
+        pc.see("[data-section=medicines]", "pixaban")
