@@ -140,7 +140,7 @@ export class RecordFile {
     for (const { record } of records) underWay.set(record, opening);
     const refused = await opening;
     for (const { record } of refused.filter(isMisfiled)) this.#misfiled.set(record.record, record.category);
-    const failed = refused.filter((each) => !isMisfiled(each));
+    const failed = refused.filter((each) => !isMisfiled(each)).map((each) => withCause(this.overview, each));
     clearTimeout(redraw);
     told.replaceChildren();
     for (const { record } of records) this.failed.delete(record);
@@ -182,6 +182,12 @@ function section(file, { category, count, waiting }) {
   return h('section', { class: 'card stack', 'data-kind': category },
     h('div', { class: 'row spread' }, heading, button),
     waits > 0 && h('p', { class: 'soft' }, words('records.waits', { count: waits })), told, content);
+}
+
+/** An original message is listed in place of its withheld facts. That it never leaves its hospital is not why they are missing. */
+function withCause({ incomplete = [] }, { record, error }) {
+  const isInDoubt = incomplete.some(({ cause, member }) => cause === 'in_doubt' && member === (record.present_custodian ?? record.custodian));
+  return { record, error: isInDoubt && error.code === 'record.raw_message' ? new Trouble('record.in_doubt', error.message) : error };
 }
 
 /** A sentence for each hospital and reason: which records could not be opened, and why. */

@@ -94,6 +94,14 @@ test('"no known allergy" names its hospital and day, and is not said while anyth
   assert.match((await seen([DENIAL], gap('refused', ['Observation']))).all, /No known allergy.*Results incomplete/);
 });
 
+test('a message that stands in for withheld facts is missing because of the doubt, which an emergency may end', async () => {
+  const why = async (member) => (await seen([north(allergy({ text: 'Penicillin' }))],
+    { silent: 'North', refusal: 'record.raw_message', incomplete: [{ member, cause: 'in_doubt', types: [] }] })).all;
+
+  assert.match(await why('North'), /Not opened from North: 1 allergy\. The hospital is not sure.*an emergency may open it/);
+  assert.match(await why('East'), /Not opened from North: 1 allergy\. The original message stays/);
+});
+
 test('another file of the patient is a gap too', async () => {
   const { chart, page } = await openChart([DENIAL]);
   chart.addGaps([{ member: 'North', cause: 'unknown', types: [] }]);
