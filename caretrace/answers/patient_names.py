@@ -291,7 +291,7 @@ class ObjectionStatus(Struct, kw_only=True):
     kept_by: list[str] = []
     """The other members that keep this change, so that a restoration does not undo it."""
     other_charts_at: Omittable[list[str]] = UNSET
-    """The other hospitals with a matched chart. This change has no effect there."""
+    """The other hospitals with a matched chart. There, an opt-out stops only other hospitals' treatments."""
     still_closed_by: Omittable[list[str]] = UNSET
     """After a withdrawal: the MRNs of merged charts whose own objection or protection closes this chart."""
     ended_sources: Omittable[list[str]] = UNSET

@@ -106,9 +106,15 @@ def record_registration_opt_out(session: Session, number: str, withdraw: bool) -
             f"\nthe merged MRN {printable(format_mrn(mrn))} still closes the chart. "
             f"To end that: caretrace patient worklist --patient {shlex.quote(number)}"
         )
-    if done.other_charts_at:
-        note += f"\nthis does not cover the chart at {', '.join(done.other_charts_at)}"
-    note += "\nit counts only here: the patient must tell each other hospital too"
+    if done.closed and done.other_charts_at:
+        note += (
+            f"\nif the match is verified, the chart at {', '.join(done.other_charts_at)} closes to other hospitals' "
+            "treatments too, but not to its own hospital or to emergencies"
+        )
+    if done.objected:
+        note += "\nthe patient must tell each other hospital too"
+    else:
+        note += "\nan opt-out that the patient has made at another hospital stays"
     if not done.kept_by:
         note += "\nno other member has a copy of this yet: make a backup now, or a restoration may undo it"
     return CommandResult(fields, text, note.strip()).with_summary(lambda: Summary(f"The objection is {text}."))

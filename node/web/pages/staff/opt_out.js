@@ -35,8 +35,8 @@ async function record({ me, names }, number, form) {
     words(`unclaimed.${outcomeOf(done)}`, { number: mrnValue(done.number) }),
     done.ended_sources && words('unclaimed.endedInEhr', { sources: listed(done.ended_sources) }),
     done.still_closed_by && words('unclaimed.stillClosed', { numbers: listed(done.still_closed_by.map(mrnValue)) }),
-    done.other_charts_at && words('desk.notCovered', { hospitals: names.hospitals(done.other_charts_at) }),
-    outcomeOf(done) !== 'noEffect' && words('unclaimed.onlyHere'),
+    done.closed && done.other_charts_at && words('unclaimed.elsewhere', { hospitals: names.hospitals(done.other_charts_at) }),
+    outcomeOf(done) !== 'noEffect' && words(done.objected ? 'unclaimed.onlyHere' : 'unclaimed.staysElsewhere'),
   ].filter(Boolean).join(' ');
 }
 
