@@ -71,8 +71,8 @@ _QUESTIONS = {
     "current MRN, you can end it here, if the merge is right.",
 }
 _OUTDATED_MATCH = (
-    "The link with another hospital's chart rested on details that have changed since, and no longer fit. "
-    "--end ends it. If the details are wrong now, correct them in the EHR instead."
+    "A linked chart at another hospital does not fit: details have changed, or charts with different details were "
+    "merged. --end ends the link. If it is the same person, have the wrong details corrected instead."
 )
 _TRAITS = ("hospital", "MRN", "name", "born", "sex", "address")
 

@@ -3,6 +3,7 @@
 import pytest
 
 from caretrace.keys.did import encode_did
+from caretrace.operations.patient_names import NAME_PATIENT
 from tests.support.fixtures.transfers_fixtures import BOTH, transfer
 from tests.support.two_ehrs import in_region
 
@@ -130,6 +131,22 @@ async def test_a_duplicate_that_the_first_hospital_merges_later_is_read_at_the_s
     assert (await south.see("901"), await south.tasks()) == (["Contrast", "Latex", "Penicillin"], [])
     await north.unmerge("101", "102")
     assert await south.see("901") == [*BOTH, "source.identity"]
+
+
+@in_region
+async def test_a_later_duplicate_with_another_name_and_birth_date_is_a_gap_until_the_desk_corrects_it(north, south):
+    await transfer(north, south)
+    await north.admit("102", "Anne Petit", "1967-03-04", allergy="Latex")
+    await north.region.settle()
+
+    await north.merge("102", "101")
+
+    assert await south.see("901") == [*BOTH, "source.linked", "source.possible_match"]
+    await north.desk(
+        NAME_PATIENT.path(), number="102", given="Ada", family="Berg", birth_date="1960-01-02", same_person=True
+    )
+    await north.decide("match", "same")
+    assert (await south.see("901"), await north.tasks()) == (["Contrast", "Latex", "Penicillin"], [])
 
 
 @pytest.mark.parametrize("unmerged", [("101", "103"), ("103", "101")])
