@@ -111,9 +111,10 @@ def test_every_command_of_a_page_does_in_its_order_what_it_says(machines: Machin
 
 
 def test_every_page_is_typed_or_needs_another_system() -> None:
-    # A provider of logins, an EHR, systemd's journal, a proxy, a load balancer.
+    # A provider of logins, an EHR, systemd's journal, a proxy, a load balancer, a token.
     needing = {"sso.md", "patients-without-a-key.md", "hl7.md", "patient-identity.md", "containers.md"}
     needing |= {"security-events.md", "network.md", "data-centre.md", "standby.md", "patient-pages.md"}
+    needing |= {"hardware-keys.md"}
     # A fault, a bucket, or a member to remove.
     needing |= {
         "repair.md",
