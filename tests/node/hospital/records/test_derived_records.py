@@ -302,7 +302,7 @@ async def test_an_x_ray_in_a_summary_hides_no_other_fact_even_if_imaging_is_deni
 @slow
 @pytest.mark.parametrize("ground", ["default consent", "emergency"])
 @pytest.mark.parametrize("labels", [(), ("PSY",)])
-async def test_a_genetic_result_closes_its_document_but_no_allergy_or_medicine_that_is_silent_about_it(
+async def test_a_genetic_result_closes_its_document_outside_emergencies_but_no_fact_that_is_silent_about_it(
     town, ground, labels
 ):
     row = "<tr><td>Codeine</td><td><content>Avoid</content><content>CYP2D6</content></td></tr>"
@@ -312,13 +312,14 @@ async def test_a_genetic_result_closes_its_document_but_no_allergy_or_medicine_t
     finding = await town.record_of(RESULT, "Finding")
     town.chain.do("consent.revoke", Revoke(town.consent), [PIA])
 
-    if ground == "emergency":
+    if is_open := ground == "emergency":
         await town.town.open_emergency()
     else:
         town.chain.grant(PIA, DEFAULT_CONSENT)
 
-    assert (await town.search(ALLERGY), await town.search(MEDICINE)) == (["Heparin"], ["Ramipril"])
-    assert [await town.can_read(each) for each in (medicine, finding, original)] == [True, False, False]
+    medicines = [each.split()[0] for each in await town.search(MEDICINE)]
+    assert (await town.search(ALLERGY), medicines) == (["Heparin"], ["Codeine"] * is_open + ["Ramipril"])
+    assert [await town.can_read(each) for each in (medicine, finding, original)] == [True, is_open, is_open]
 
 
 @slow

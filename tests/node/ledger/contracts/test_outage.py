@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from caretrace.protocol.access import DiscloseRecords, RecordsDisclosed, disclosed_access_id
 from caretrace.protocol.block import Outcome
+from caretrace.protocol.codec import encode
 from caretrace.protocol.consent import Exclude, Provision
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.emergency import EmergencyOpened, NoticeGiven, OpenEmergencyByLogin, OutageNoted, SealedWords
@@ -17,6 +18,7 @@ from node.ledger.contracts.emergency import CASES, OPEN_CASE_COUNTS, OPEN_CASES,
 from node.ledger.contracts.entries import ACCESSES
 from node.ledger.contracts.outage import OUTAGES, OutageEntry, require_cited_emergency
 from node.ledger.contracts.rule import ContractError
+from node.ledger.contracts.signers import KEPT_KEYS
 from node.ledger.execution.includable import InclusionChecker
 from node.ledger.views.emergency import show_emergency
 from tests.support.break_glass_ledger import Glass
@@ -234,6 +236,15 @@ def test_without_a_quorum_only_a_verdict_against_the_clinician_requires_a_second
     assert [world.shown(each).would_refuse or None for each in cases] == [None, "emergency.second_needed", None]
     assert [CASES.get(world.ledger.state, each).second for each in cases] == [None, None, DORA.key]
     assert world.emergency(KIM).code == "emergency.second_needed"
+
+
+def test_only_without_a_quorum_may_a_hospital_keep_the_second_signers_key(world: Outage) -> None:
+    world.ledger.state.values[KEPT_KEYS.key(DORA.key)] = encode(True)
+
+    case = world.past_case(world.ben, DORA)
+
+    assert CASES.get(world.ledger.state, case).second == DORA.key
+    assert world.emergency(world.ben, DORA).code == "emergency.second_not_independent"
 
 
 def changed(request: Transaction, **fields):

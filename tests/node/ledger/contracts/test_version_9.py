@@ -1,6 +1,7 @@
 """Protocol version 9: stops, the end of a delegate's grants, genetics in emergencies, recoveries and key changes."""
 
 import pytest
+from msgspec.structs import replace
 
 from caretrace.protocol.access import DiscloseRecords, RequestAccess
 from caretrace.protocol.consent import (
@@ -21,6 +22,7 @@ from caretrace.protocol.genesis import Parameters
 from caretrace.protocol.members import Upgrade
 from caretrace.protocol.people import AppointGuardian, Delegate, EndDelegation, RegisterPatient
 from caretrace.protocol.record import RegisterRecord
+from caretrace.protocol.refusals import explain
 from caretrace.protocol.transaction import derived_id
 from node.ledger.contracts.entries import CONSENTS
 from node.ledger.contracts.members import KEY_CHANGES_MAX
@@ -257,6 +259,15 @@ def test_a_renewal_keeps_a_grant_until_the_end_that_was_signed():
     assert [story.reads_after(49), story.reads_after(2)] == [True, False]
 
 
+def test_a_grant_that_was_signed_for_longer_ends_with_the_delegation():
+    story = Nine()
+    story.delegate(30)
+
+    story.dora_grants(replace(TO_BEN, period=Period(None, story.time_s + 50 * DAY_S)))
+
+    assert [story.reads_after(29), story.reads_after(2)] == [True, False]
+
+
 def test_the_patients_own_grant_and_a_delegates_exclusion_outlast_the_delegation():
     story = Nine()
     story.delegate(30)
@@ -368,15 +379,18 @@ def test_an_older_exclusion_of_a_topic_keeps_only_genetic_records_closed(names, 
 # --- Recoveries and key changes ---------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(("version", "code"), [(8, "ok"), (9, "recovery.under_way")])
-def test_nobody_leaves_a_care_team_during_a_recovery_but_it_can_be_stopped(version, code):
+@pytest.mark.parametrize(("version", "refused"), [(8, ["joining"]), (9, ["joining", "leaving"])])
+def test_nobody_leaves_a_care_team_during_a_recovery_but_it_can_be_stopped(version, refused):
     story = Nine(version)
     story.register(recovery.EMIL, "east")
     team = derived_id(story.act(ChangeCareTeam(None, (BEN,), ())).id)
     recovery.choose(story, (DORA, recovery.EMIL))
     assert [recovery.start(story).code, recovery.confirm(story).code] == ["ok", "ok"]
 
-    assert story.act(ChangeCareTeam(team, (), (BEN,))).code == code
+    outcomes = [story.act(ChangeCareTeam(team, *change)) for change in (((DORA.key,), ()), ((), (BEN,)))]
+
+    refusals = [(each.code, explain(each)[0]) for each in outcomes if each.code != "ok"]
+    assert refusals == [("recovery.under_way", field) for field in refused]
     assert version == 8 or story.act(StopSharing(team, None)).code == "ok"
 
 
