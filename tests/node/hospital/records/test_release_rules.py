@@ -205,6 +205,7 @@ def unended_exclusion(world, chart, *, in_emergencies=True, **criteria):
 
 def unended_exception(world, chart):
     grant = sharing_with("north", "south", "west", "east", provisions=(ending_soon(world),))
+    grant = replace(grant, purposes=("TREAT", "ETREAT"))
     return still_in_force(world, id_of(world.do("consent.grant", Grant(grant, None), [chart])))
 
 
