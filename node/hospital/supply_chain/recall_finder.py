@@ -46,7 +46,7 @@ class RecallFinder:
     def _with_ledger(self, gtin: str, lot: str, local: list[LocalRecall]) -> LotRecall | None:
         state = self._ledger.state
         entry = LOTS.get(state, lot_id(gtin, lot))
-        series = self._recipients.series_of_lot(gtin, lot) if entry else {}
+        series = self._recipients.series_of_lot(gtin, lot)
         reasons = (*show_recall_reasons(state, lot_id(gtin, lot)), *sorted(each.reason or "" for each in local))
         level = entry.level if entry else None
         recall = LotRecall(gtin, lot, level, series, [*dict.fromkeys(filter(None, reasons))], local)

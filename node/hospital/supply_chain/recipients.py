@@ -32,7 +32,7 @@ from typing import Literal
 from msgspec.structs import replace
 
 from caretrace.protocol.product import lot_id, unit_id
-from caretrace.protocol.product_state import SERIES, UNITS, SeriesEntry
+from caretrace.protocol.product_state import LOTS, SERIES, UNITS, SeriesEntry
 from node.hospital.member.context import MemberContext
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.supply_chain.labels import PackLabel
@@ -125,6 +125,8 @@ class RecipientRegister:
 
     def series_of_lot(self, gtin: str, lot: str) -> dict[bytes, SeriesEntry]:
         """Return the series of a lot, even if this node lacks their serial numbers."""
+        if LOTS.get(self._context.state, lot_id(gtin, lot)) is None:  # As for most lots of published recalls.
+            return {}
         listed = LedgerIndex(self._context.ledger).find_series_of_lot(gtin, lot)
         if listed is None:
             listed = sorted({*self._serials.series(gtin), *self.series(None)})
