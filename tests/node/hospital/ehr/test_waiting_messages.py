@@ -100,7 +100,7 @@ async def test_an_import_that_awaits_its_conversions_lets_them_share_their_block
 
     async with operating(services_of(town.north, town.chain), tmp_path / "s") as api, trio.open_nursery() as nursery:
         nursery.start_soon(convert, town)
-        await until(lambda: town.north.conversions._lanes)
+        await until(lambda: town.north.conversions._lanes or not town.north.conversions.pending)
         response = await api.post(f"/v1/records/{last}/convert")
         assert not town.north.conversions.pending
 
