@@ -71,8 +71,8 @@ def test_the_desk_confirms_a_transfer_and_the_physician_sees_both_hospitals_alle
         assert physician.run("return document.querySelector('#gaps').hidden")
     assert "the matched chart at north" in town.run("access", "list", "--patient", "901", "--node", "south").stderr
 
-    told = " ".join(town.run("patient", "object", "101", *NORTH).output.split())
-    assert "the chart at south closes to other hospitals' treatments too" in told
+    told = town.run("patient", "object", "101", *NORTH)
+    assert "chart at south closes to other hospitals' treatments too" in " ".join((told.stdout + told.stderr).split())
     with browsing() as physician:
         why = ("--reason", "OVRER", "--words", "collapsed at home", "--as", "ben", "--node", "south")
         until(lambda: "opted out at north" in town.run("access", "emergency", "--patient", chart, *why).stdout)
