@@ -116,7 +116,7 @@ class Story:
         self.ask("patient delegate --to dora --scope consent --until 2080-01-01 --as pia --yes")
         self.ask(f"consent grant --patient pia --to west --purpose TREAT {UNTIL} --as dora")
         self.network.kill("east", "west")
-        until(lambda: all("no_quorum" in conditions_of(self.network, name) for name in ("north", "south")))
+        until(lambda: all(self.network.status(name).get("in_outage") for name in ("north", "south")))
         case = self.ask("access emergency --patient pia --reason OVRER --words unconscious --as ben", "south")["case"]
         self.ask(f"record get {next(iter(self.texts))} --case {case} --as ben --out files/emergency.txt", "south")
         self.network.start("east", "west")

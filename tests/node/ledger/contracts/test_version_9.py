@@ -376,6 +376,36 @@ def test_an_older_exclusion_of_a_topic_keeps_only_genetic_records_closed(names, 
     assert codes == ["consent.denied" if is_older and hides_topic else "ok", "ok"]
 
 
+NO_GENETICS = provision("deny", categories=("genetics",))
+ALL_BUT_A_TOPIC = provision("deny", provisions=(provision(tags=(TAG,)),))
+BEN_BUT_NO_GENETICS = provision("deny", provisions=(provision(practitioners=(BEN,), provisions=(NO_GENETICS,)),))
+
+
+@pytest.mark.parametrize(
+    ("rule", "code"),
+    [
+        (Exclude(BEN_BUT_NO_GENETICS, False), "consent.denied"),
+        (Exclude(ALL_BUT_A_TOPIC, False), "ok"),
+        (Grant(replace(TO_BEN, purposes=("TREAT", "ETREAT"), provisions=(NO_GENETICS,)), None), "ok"),
+    ],
+    ids=["a denial within an exclusion", "a permit within an exclusion", "a denial within a grant"],
+)
+def test_only_a_denial_in_an_older_exclusion_hides_a_topic_at_any_depth(rule, code):
+    story = Nine(8)
+    genetic = story.add_record("genetics")
+    assert story.act(rule).code == "ok"
+
+    story.upgrade()
+
+    assert story.cite(story.open_case(), genetic).code == code
+
+
+def test_an_emergency_of_version_0_still_reads_although_it_knows_no_aspects_of_a_record():
+    story = Glass(version=0)
+
+    assert story.cite(story.open_case()).code == "ok"
+
+
 # --- Recoveries and key changes ---------------------------------------------------------------------------------------
 
 
