@@ -18,6 +18,18 @@ OPENED = "importOwn('/pages/app.js').then(({ here }) => arguments[0](here.opened
 COMPRESSED = """
     return performance.getEntriesByType('resource').filter(({ name }) => name.includes('/v1/accesses?'))
       .map(({ encodedBodySize, decodedBodySize }) => encodedBodySize < decodedBodySize)"""
+# So answers a node that lacks the block, or may not show it to this reader.
+OMIT_RECEIPT_OF_SERVING = """
+    const honest = window.fetch;
+    window.omitted = [];
+    window.fetch = async (path, options) => {
+      const response = await honest(path, options);
+      if (!path.includes('receipts=true')) return response;
+      const batch = await response.json();
+      window.omitted.push(batch.reads[0].served);
+      delete batch.receipts[batch.reads[0].served];
+      return Response.json(batch);
+    };"""
 
 
 @pytest.fixture(scope="module")
@@ -61,3 +73,16 @@ def test_her_summary_comes_in_compressed_batches_with_their_receipts(network: Ru
         assert phone.run_until_done(OPENED) == RESULTS
         assert phone.run(COMPRESSED) == [True, True]
     assert [path for path in paths if path.endswith(("/receipt", "/content"))] == []
+
+
+def test_a_receipt_that_a_batch_lacks_is_fetched_by_itself(network: RunningNetwork, page: str) -> None:
+    with browsing() as phone:
+        phone.begin_pages_with("performance.setResourceTimingBufferSize(1000)")
+        phone.begin_pages_with(OMIT_RECEIPT_OF_SERVING)
+        sign_in(phone, page, network, "pia")
+
+        paths = visit(phone, page + "#records/summary", "#chart[aria-busy=false]")
+
+        assert phone.run_until_done(OPENED) == RESULTS
+        omitted = {f"/v1/transactions/{each}/receipt" for each in phone.run("return window.omitted")}
+    assert {path for path in paths if path.endswith("/receipt")} == omitted != set()
