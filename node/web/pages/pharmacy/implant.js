@@ -12,6 +12,7 @@ import { implantList, unnamedList } from './implant_list.js';
 import { askToMove, identityOf, QUESTIONS } from './implant_questions.js';
 import { recipientSearch } from './recipient.js';
 import { camera, scannerSetup } from './scanners.js';
+import { mayBeBooked } from './till.js';
 import { packFacts, verdictBox } from './verdict.js';
 
 /**
@@ -157,10 +158,15 @@ function recordForm(page) {
   const past = !USABLE.includes(device.answer);
   const record = trying(async (/** @type {HTMLFormElement} */ form) => {
     const ward = String(new FormData(form).get('ward') ?? '') || null;
-    await post(here.me, '/v1/counter/implants', { ...labelOf(device), patient, past, from_ward: ward });
-    update({ scanned: without(state.scanned, device), ward: ward ?? state.ward });
-    // The verdict on a later scan stays.
-    if (state.device === device) update({ device: null, colour: '', sentence: words('implant.done') });
+    try {
+      await post(here.me, '/v1/counter/implants', { ...labelOf(device), patient, past, from_ward: ward });
+      update({ scanned: without(state.scanned, device), ward: ward ?? state.ward });
+      // The verdict on a later scan stays.
+      if (state.device === device) update({ device: null, colour: '', sentence: words('implant.done') });
+    } catch (/** @type {any} */ error) {
+      if (!mayBeBooked(error)) throw error;
+      say(words('implant.unsure'), true);
+    }
     await loadList(page);
   });
   const action = past ? 'implant.recordPast' : 'implant.record';

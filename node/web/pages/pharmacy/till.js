@@ -68,6 +68,8 @@ export const isReady = (row) => isWaiting(row) && row.found.may_give;
 export const maySplit = (row) => isReady(row) || Boolean(row.isInHand && !row.isBusy && row.found.answer === 'given-here' && !row.found.is_implant);
 /** @param {Row} row */
 const isOnlyLot = ({ found }) => !found.serial && !found.handover;
+/** @param {{ code?: string }} error Only these codes are refusals. After any other failure, the node may have booked it. */
+export const mayBeBooked = ({ code }) => !/^(product|request)\./.test(code ?? '');
 
 export class Till {
   /** @type {Row[]} the newest first */
@@ -340,8 +342,10 @@ export class Till {
       const found = await this.#link.ask(row.code).catch(() => null);
       Object.assign(row, { isBusy: false, found: found?.gtin ? found : row.found });
       if (row.found.handover !== handover) row.recipient = undefined;
-      // An error with one of these codes is a refusal, so nothing was booked. After any other, that is unknown.
-      if (isOnlyLot(row) && act === 'give' && !/^(product|request)\./.test(error.code ?? '')) {
+      if (more.part && act === 'give' && mayBeBooked(error) && maySplit(row)) {
+        // A second entry does no harm, but without any, no recall would reach her.
+        this.#tellOf(row, { colour: 'amber', sentence: 'counter.unsurePart' });
+      } else if (isOnlyLot(row) && act === 'give' && mayBeBooked(error)) {
         // No scan can show whether the node has booked this pack, and a second try could book another.
         Object.assign(row, { isInHand: false, isUnsure: true });
         this.#tellOf(row, { colour: 'amber', sentence: 'counter.unsure' });
