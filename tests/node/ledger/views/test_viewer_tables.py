@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from caretrace.protocol.access import AccessDenied
 from caretrace.protocol.consent import ConsentGranted, ExclusionSet
+from caretrace.protocol.emergency import OutageNoted
 from caretrace.protocol.erasure_certificate import Holder
 from caretrace.protocol.people import RecoveryStarted
 from caretrace.protocol.product import GoodsUnpacked, UnitScanned
@@ -267,3 +268,29 @@ def test_the_audit_of_the_network_can_begin_with_the_newest_block():
     ledger = GivenLedger(given(), *2 * [done(ConsentGranted(GRANT, PIA, None))])
 
     assert [height for height, _ in network_audit_trail(ledger, ledger.height, is_newest_first=True)] == [2, 1]
+
+
+@table("viewer, is_named", {"the operator": (None, True), "the researcher's hospital": (LedgerViewer("south"), False)})
+def test_whom_the_audit_of_the_network_tells_the_patient_of_an_export(viewer, is_named):
+    ledger = GivenLedger(given(study()), done(replace(PULLED, pages=0)))
+
+    ((_, entry),) = network_audit_trail(ledger, ledger.height, viewer=viewer)
+
+    assert (entry.patient == format_id("patient", PIA)) is is_named
+
+
+@table("pages, hospitals", {"an export": (0, "east south"), "a page of participants": (1, "south")})
+def test_only_an_export_concerns_the_hospital_that_has_submitted_it(pages, hospitals):
+    pulled = replace(PULLED, pages=pages, patients=() if pages else (PIA,))
+    ledger = GivenLedger(given(study()), done(pulled, payer="east"))
+    outcome = ledger.outcome(1, 0)
+
+    assert hospitals_that(lambda viewer: viewer.sees_outcome(ledger, 1, 0, outcome)) == hospitals
+
+
+def test_a_read_without_a_quorum_has_the_time_that_its_reader_has_claimed():
+    ledger = GivenLedger(TWO_READS, done(read(), OutageNoted(CASE, 1000, None)))
+
+    ((_, entry),) = network_audit_trail(ledger, ledger.height)
+
+    assert entry.claimed_time == "1970-01-01T00:00:01.000Z"
