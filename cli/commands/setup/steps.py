@@ -434,16 +434,18 @@ def _ask_about_encryption(setup: SetupWizard, address: str) -> Changes:
     clients = setup.ask("File with the senders' certificates, or that of their CA", "--mllp-clients", clients or None)
     if not clients:
         raise usage_error("an encrypted feed requires the senders' certificates")
-    if clients == stored_clients:
-        # Senders may depend on each authority of this file. The node warns of a doubtful one.
-        clients = setup.keep_authority("mllp-clients.pem", clients)
-    else:
+    if clients != stored_clients:
         trusted = _read_trusted_senders(Path(clients).expanduser())
-        clients = setup.gateway.store_file("mllp-clients.pem", trusted, is_secret=False)
+    elif Path(clients).exists():
+        # Senders may depend on each authority of this file. The node warns of a doubtful one.
+        trusted = read_certificates(Path(clients)).encode()
+    else:
+        hint = "give them again with --mllp-clients FILE, or replace all certificates with --mllp-certificate new"
+        raise usage_error(f"{clients}, with the senders' certificates, is missing", hint)
     return _in(
         "source",
         mllp=OVER_TLS + place,
-        mllp_clients=clients,
+        mllp_clients=setup.keep_node_secret("mllp-clients.pem", trusted),
         mllp_certificate=setup.keep_node_secret("mllp-tls.pem", pem),
         mllp_key="",
         mllp_plain=False,

@@ -227,7 +227,7 @@ def test_setup_makes_certificates_with_which_engine_and_node_trust_each_other(fo
         with suppress(ssl.SSLWantReadError):
             side.do_handshake()
     assert node.getpeercert()["subject"] == ((("commonName", "north engine"),),)
-    assert "PRIVATE KEY" not in (folder / "north.gateway/mllp-clients.pem").read_text()
+    assert "PRIVATE KEY" not in (folder / "north/keys/mllp-clients.pem").read_text()
 
     (folder / "north-engine.pem").unlink()
     before = {file: file.read_bytes() for file in folder.rglob("*.pem")}
@@ -235,7 +235,7 @@ def test_setup_makes_certificates_with_which_engine_and_node_trust_each_other(fo
     assert {file: file.read_bytes() for file in folder.rglob("*.pem")} == before
 
     assert setup(folder, "hl7 --unattended --mllp-certificate new").returncode == 0
-    assert (folder / "north.gateway/mllp-clients.pem").read_text() in (folder / "north-engine.pem").read_text()
+    assert (folder / "north/keys/mllp-clients.pem").read_text() in (folder / "north-engine.pem").read_text()
 
     assert setup(folder, "hl7 --unattended --mllp-certificate none").returncode == 2
     assert setup(folder, "hl7 --unattended --mllp-plain").returncode == 0
@@ -247,7 +247,7 @@ def test_only_a_newly_given_sender_loses_its_chain_and_one_for_servers_is_refuse
     feed += " --mllp-certificate front.pem --mllp-key front.key"
     engine = issue_chain(folder, "engine", "issuing-ca", "root-ca")
     issue_chain(folder, "server", "issuing-ca", purpose=x509.OID_SERVER_AUTH)
-    stored = folder / "north.gateway/mllp-clients.pem"
+    stored = folder / "north/keys/mllp-clients.pem"
 
     def trusted_after(options):
         assert setup(folder, f"{feed} {options}").returncode == 0
@@ -267,7 +267,25 @@ def test_the_feeds_key_is_not_in_the_folder_that_the_gateway_reads(folder: Path)
 
     assert saved(folder)["source"]["mllp_certificate"] == "keys/mllp-tls.pem", done.stderr
     assert ServerCertificate(folder / "north/keys/mllp-tls.pem").ends_s()
-    assert not [each for each in (folder / "north.gateway").iterdir() if "PRIVATE KEY" in each.read_text()]
+    assert not [each for each in folder.glob("north.gateway/*") if "PRIVATE KEY" in each.read_text()]
+
+
+def test_the_feed_needs_only_files_that_backups_have(folder: Path) -> None:
+    setup(folder, f"{ON_THE_NETWORK} --mllp-certificate auto")
+
+    feed = saved(folder)["source"]
+    assert (feed["mllp_certificate"], feed["mllp_clients"]) == ("keys/mllp-tls.pem", "keys/mllp-clients.pem")
+
+
+def test_lost_certificates_of_senders_are_named_with_a_remedy_that_works(folder: Path) -> None:
+    setup(folder, f"{ON_THE_NETWORK} --mllp-certificate auto")
+    stored = folder / "north/keys/mllp-clients.pem"
+    trusted = stored.read_bytes()
+    stored.unlink()
+
+    assert "--mllp-clients FILE" in setup(folder, "hl7 --unattended --mllp-certificate auto").stderr
+    assert setup(folder, "hl7 --unattended --mllp-clients north-engine.pem").returncode == 0
+    assert stored.read_bytes() == trusted
 
 
 def test_the_time_zone_the_senders_categories_and_sensitive_tests_are_saved_if_they_are_known(folder: Path) -> None:
