@@ -13,9 +13,11 @@ from cli.passphrases import CliPassphraseSource
 from cli.prompts import has_terminal, print_status
 from cli.service import is_in_container
 from node.hospital.backup.acceptance import accept_folder, is_folder_accepted
+from node.hospital.backup.backups import check_folder_owner
 from node.hospital.backup.encryption import create_backup_key, load_backup_key, parse_recipient
 from node.hospital.backup.second_place import lacks_second_place
 from node.hospital.backup.sets import BackupFolder
+from node.settings.membership import load_genesis
 
 USUAL_FOLDER = "/var/backups/caretrace"
 """The package and the image create it, and the node's service may write there."""
@@ -29,7 +31,7 @@ def ask_new_member_for_backups(me: JoiningMember, options: NewHospitalOptions) -
     setup = SetupWizard(me.home, me.service, answers, is_unattended=options.yes or not has_terminal())
     if any(answers.values()):
         print_status(configure_backups(setup))
-    elif setup.is_interactive and lacks_second_place(me.home, setup.config):
+    elif lacks_second_place(me.home, setup.config):
         print_status(configure_backups(setup, suggests_folder=False))
 
 
@@ -53,6 +55,8 @@ def configure_backups(setup: SetupWizard, *, suggests_folder: bool = True) -> st
             return "The node makes no backups. A new node takes no patient data until then: caretrace setup backup"
         return "The node makes no backups."
     folder = Path(typed).expanduser().absolute()
+    if setup.home.genesis_file.exists():
+        check_folder_owner(BackupFolder(folder), setup.config.name, load_genesis(setup.home).chain_id)
     if str(folder) == current:
         # If it is missing, its disk is not mounted. A new folder would hide that.
         setting = setup.config.backup_folder

@@ -331,7 +331,8 @@ def _start_node(run: SetupWizard, arguments: list[str]) -> list[DiagnosticFindin
             raise
         return [DiagnosticFinding("node", "bad", error.message, error.hint or "")]
     await_readiness(run.home, START_S)
-    if run.config.backup_folder and not run.first_config.backup_folder:
+    old, new = run.first_config, run.config
+    if new.backup_folder and (new.backup_folder, new.backup_to) != (old.backup_folder, old.backup_to):
         _await_first_backup(run)
     return []
 

@@ -4,6 +4,13 @@ import signal
 import subprocess
 from pathlib import Path
 
+import pytest
+from msgspec import to_builtins
+
+from caretrace.answers.status import NodeCondition
+from node.settings.home import Home
+from tests.support import operated_nodes
+from tests.support.backup_home import Hospital
 from tests.support.operated_nodes import Operated
 from tests.support.program import PATIENCE_S, PROGRAM, environment
 
@@ -130,3 +137,29 @@ def test_blocks_are_followed_from_a_height_on_one_object_a_line(network: Operate
     assert {block["schema"] for block in blocks} == {"caretrace.ledger.follow/1"}
     assert blocks[-1]["hash"] == network.ask("ledger", "block", "head", "--node", "north")["hash"]
     assert network.refusal("ledger", "follow", "--from", str(height + 2), exit_code=5)["code"] == "block.not_found"
+
+
+def test_status_in_a_pipe_names_a_fault_of_a_ready_node(network: Operated, monkeypatch: pytest.MonkeyPatch) -> None:
+    fault = NodeCondition.fault("journal_behind", "node", "new writes exist only here", "repair the destination")
+    usual = operated_nodes.status_of
+    monkeypatch.setattr(operated_nodes, "status_of", lambda *of: usual(*of) | {"conditions": [to_builtins(fault)]})
+
+    text = network.run("status", "--node", "north").output
+
+    assert "fault new writes exist only here repair the destination" in " ".join(text.split())
+
+
+def test_setup_refuses_a_folder_with_the_backups_of_another_node(network: Operated, tmp_path: Path) -> None:
+    other = Hospital(tmp_path / "other")
+    other.back_up()
+    other.book.close()
+    home = Home(tmp_path / "new")
+    home.path.mkdir()
+    home.config_file.write_text(settings := 'name = "south"\nlisten = ["/ip4/127.0.0.1/tcp/1"]\n')
+    shutil.copy(network.genesis_file, home.genesis_file)
+    backups = ("--backup-folder", str(other.backups.folder), "--backup-to", str(other.identity.to_public()))
+
+    done = network.run("setup", "backup", "--unattended", "--home", str(home.path), *backups)
+
+    assert "has the backups of north" in done.output
+    assert home.config_file.read_text() == settings
