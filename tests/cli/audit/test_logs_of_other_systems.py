@@ -336,6 +336,20 @@ def test_a_note_beside_a_table_costs_one_row_and_a_hidden_sheet_is_named(north: 
     assert all("the sheet 'October' was not read: it is hidden" in each.stderr for each in (said, proposal))
 
 
+def test_a_proposal_names_the_sheet_that_lacks_a_chosen_column_and_fails_if_all_do(north: Operated) -> None:
+    book = Workbook()
+    for sheet, last_title in ((book.active, "Ward"), (book.create_sheet("Log"), "Post")):
+        sheet.append([*HEADER.strip().split(","), last_title])
+        sheet.append(["2026-11-10 08:00:00", 31, "jm", "Jo Moss", "View", "nurse"])
+    book.save(file := north.folder / "sheets.xlsx")
+    propose = partial(north.run, "audit", "source", "other", str(file), "--system", MRN, "--node", "north", "--column")
+
+    found, missing = propose("role=Post"), propose("role=Job")
+
+    assert ('role = "Post"' in found.stdout, "the sheet 'Sheet' was not read" in found.stderr) == (True, True)
+    assert (missing.exit_code, "the header has no column Job" in missing.stderr) == (2, True)
+
+
 def test_a_folder_is_imported_and_a_stray_file_in_it_is_named(north: Operated) -> None:
     (folder := north.folder / "nightly" / "2026").mkdir(parents=True)
     (folder / "a.txt").write_text("Read me")
