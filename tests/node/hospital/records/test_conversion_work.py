@@ -146,6 +146,16 @@ async def test_a_converted_original_does_not_stay_in_memory(town):
     assert town.north.ingest_components.held.just_parsed.get(await town.ingest(ELECTROLYTES)) is None
 
 
+async def test_small_messages_without_facts_do_not_pile_up_in_memory(town):
+    held = town.north.ingest_components.held
+    parsed = parse_original(b"MSH|^~\\&|A|B|||20260101||ADT^A08|1|P|2.5\rPID|1||4711\r")
+
+    for version in range(20_000):
+        held.keep_parsed(b"%d" % version, parsed)
+
+    assert (held.just_parsed.get(b"0"), held.just_parsed.get(b"19999")) == (None, parsed)
+
+
 @pytest.mark.slow
 async def test_an_original_that_is_erased_before_its_conversion_leaves_no_facts_and_no_parse(town):
     town.stop()
