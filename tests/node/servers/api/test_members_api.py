@@ -115,6 +115,7 @@ async def test_a_proposal_and_the_trails_of_it_and_of_its_member_are_found(chain
         ("/v1/proposals", {"before": "nonsense"}, 400, "id.malformed"),
         ("/v1/proposals", {"before": typed_id("p", bytes(32))}, 404, "proposal.not_found"),
         ("/v1/audit/members/moon", {}, 404, "member.unknown"),
+        (f"/v1/audit/proposals/{typed_id('p', organisation('east').key)}", {}, 404, "proposal.not_found"),
         ("/v1/audit/proposals/p-x", {}, 400, "id.malformed"),
     ],
 )
