@@ -334,7 +334,7 @@ export default {
   'trouble.lots.ambiguous': '„{field}“ kann eine Charge sein oder mehrere. Schreiben Sie eine Charge ohne Leerzeichen und Datum, und trennen Sie Chargen durch Kommas.',
   'trouble.lots.count': 'Nennen Sie 1 bis 2000 Chargen dieses Produkts.',
   'trouble.lots.damaged': '„{field}“ ist vertippt oder von der Tabellenkalkulation verändert. Formatieren Sie die Spalte als Text, oder geben Sie die Chargen hier ein.',
-  'trouble.lots.no_column': 'Es ist unklar, welche Spalte von „{field}“ die Chargen enthält. Nennen Sie sie „Charge“, oder behalten Sie nur diese Spalte. Über diesem Namen darf keine Charge oder andere Nummer stehen.',
+  'trouble.lots.no_column': 'Es ist unklar, ob und wo „{field}“ eine Charge enthält. Steht die Zeile über der Kopfzeile, löschen Sie sie, oder setzen Sie die Charge darunter. Sonst nennen Sie die Spalte der Chargen „Charge“, oder behalten Sie nur diese Spalte.',
   'trouble.lots.not_a_lot': '„{field}“ ist keine Charge. Nennen Sie jede Charge einzeln und ohne Leerzeichen, und lassen Sie anderen Text weg.',
   'trouble.lots.on_ledger': 'Der Hersteller der Charge {field} ist in diesem Netz. Bitten Sie ihn, sie hier zurückzurufen, damit alle Krankenhäuser davon erfahren.',
   'trouble.lots.other_sheet': 'Das Blatt „{field}“ ist keine Chargenliste. Prüfen Sie, dass es keine weitere Charge nennt, und entfernen Sie es.',

@@ -334,7 +334,7 @@ export default {
   'trouble.lots.ambiguous': '“{field}” may be one lot or several. Write a lot without blanks or dates, and put commas between lots.',
   'trouble.lots.count': 'Name between 1 and 2000 lots of this product.',
   'trouble.lots.damaged': '“{field}” is mistyped, or a spreadsheet has changed it. Format the column as text, or type the lots here.',
-  'trouble.lots.no_column': 'It is not clear which column of “{field}” has the lots. Name it “Lot”, or keep only that column. Leave no lot or other number above that name.',
+  'trouble.lots.no_column': 'It is not clear whether or where “{field}” has a lot. If that line is above the heading, delete it, or move its lot below. Otherwise name the column of lots “Lot”, or keep only that column.',
   'trouble.lots.not_a_lot': '“{field}” is not a lot. Name each lot, without blanks in it, and leave out all other text.',
   'trouble.lots.on_ledger': 'The manufacturer of lot {field} is in this network. Ask it to recall the lot here, so that every hospital learns of it.',
   'trouble.lots.other_sheet': 'The sheet “{field}” is no list of lots. Check that it names no further lot, and remove it.',
