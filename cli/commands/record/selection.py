@@ -48,7 +48,12 @@ class RecordSelection:
     def notes(self) -> list[str]:
         """Return a sentence for each reason why the patient may have more such records."""
         refused = f"You have no permission for: {', '.join(self.not_granted)}." if self.not_granted else ""
-        return [printable(note) for note in (refused, self.describe_limits(), *self.listed.notes()) if note]
+        # Hospitals name their matches to no operator of another. So the chart that one knows may be among these.
+        unsure = [gap for gap in self.listed.gaps if gap.cause == "linked" and len(self.charts) > 1]
+        members = ", ".join(dict.fromkeys(gap.member for gap in unsure))
+        further = members and f"{len(self.charts)} charts are included. The patient may have more, known to: {members}."
+        rest = self.listed._replace(gaps=[gap for gap in self.listed.gaps if gap not in unsure])
+        return [printable(note) for note in (refused, self.describe_limits(), *rest.notes(), further) if note]
 
     @property
     def refusal(self) -> str:
