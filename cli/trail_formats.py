@@ -108,8 +108,8 @@ def period_options(function: Callable[..., Any]) -> Callable[..., Any]:
     """Give a command ``--from`` and ``--until``, as ``from_s`` and ``until_s``."""
     return with_options(
         function,
-        click.option("--from", "from_s", type=SINCE, help="From this block time on; 7d is a week ago."),
-        click.option("--until", "until_s", type=UP_TO, help="Up to this block time; a day includes its end."),
+        click.option("--from", "from_s", type=SINCE, help="From this time on; 7d is a week ago."),
+        click.option("--until", "until_s", type=UP_TO, help="Up to this time; a day includes its end."),
     )
 
 

@@ -11,7 +11,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from caretrace.protocol.access import DiscloseRecords
-from caretrace.protocol.codec import Bytes16, Bytes32, Bytes64, Code, MemberName, Uint, Value
+from caretrace.protocol.codec import Bytes16, Bytes32, Bytes64, Code, MemberName, Uint, Value, tagged_digest
 from caretrace.protocol.declaring import EventBase, method
 
 # --- Transactions -----------------------------------------------------------------------------------------------------
@@ -210,17 +210,26 @@ class NoticeGiven(EventBase, frozen=True, tag="notice.given"):
     organisation_key: Bytes32
 
 
+OUTAGES_SUBJECT = tagged_digest(b"CARETRACE/outages/1", b"")
+"""The subject under which a node's index lists all that was reported after an outage."""
+
+
 class OutageNoted(EventBase, frozen=True, tag="outage.noted"):
     """The outcome's first event happened without a quorum, at ``claimed_ms`` by its signer's word.
 
     ``would_refuse`` is the code with which this block would have refused it.
     """
 
-    subjects = ("case",)
+    subjects = ("case", "outages")
 
     case: Bytes32
     claimed_ms: Uint
     would_refuse: Annotated[str, msgspec.Meta(max_length=64)] | None
+
+    @property
+    def outages(self) -> bytes:
+        """The subject that lets an audit find this outcome without reading all blocks after its period."""
+        return OUTAGES_SUBJECT
 
 
 EmergencyEvent = EmergencyOpened | EmergencyDenied | EmergencyVouched | EmergencyReviewed | NoticeGiven | OutageNoted

@@ -32,7 +32,10 @@ TRAIL_PROOF_BYTES_MAX = 256 << 20
 
 # These fields of events never name a person. A new field is looked up among the patients unless it is listed here.
 _THINGS = frozenset(
-    {"access", "accesses", "record", "records", "amends", "consent", "consents", "exclusion", "case", "disclosures"}
+    {
+        *("access", "accesses", "record", "records", "amends", "consent", "consents", "exclusion", "case"),
+        *("disclosures", "outages"),
+    }
 )
 
 

@@ -91,8 +91,8 @@ _PAGE_LENGTH = 1000
 )
 @click.option("--patient", "patient_name", metavar="PATIENT", help="Whose records were asked for.")
 @click.option("--practitioner", "practitioner_name", metavar="WHO", help="Who asked.")
-@click.option("--from", "from_s", type=SINCE, help="From this block time on; 7d is a week ago.")
-@click.option("--until", "until_s", type=UP_TO, help="Up to this block time; a day includes its end.")
+@click.option("--from", "from_s", type=SINCE, help="From this time on; 7d is a week ago.")
+@click.option("--until", "until_s", type=UP_TO, help="Up to this time; a day includes its end.")
 @click.option("--all", "is_whole", is_flag=True, help="Show a line for each request, also for repeated ones.")
 @with_read_only_session
 @scoped_to_member

@@ -327,6 +327,11 @@ def list_emergencies(
     if len(found) > limit:
         found = found[:limit]
         notes.append("Older emergencies are left out. Raise --limit, or name a patient or a practitioner.")
+    notes += [
+        f"{short_id(each.case)} was opened without a quorum, and reported on {format_local_time(each.time)}."
+        for each, _ in found
+        if each.claimed_time
+    ]
     rows = [_emergency_row(session, each) for each, _ in found]
     columns = ["CASE", "STATUS", "PATIENT", "BY", "MEMBER", "REASON", "OPENED", "UNTIL", "REVIEW BY", "REVIEWED BY"]
     empty = "no emergencies wait for a review" if is_open else "no emergencies"
@@ -356,7 +361,7 @@ def _emergency_row(session: Session, case: Emergency) -> list[object]:
         format_actor(session.wallet, case.practitioner, case.actor_name, case.actor_role),
         case.hospital or case.member,
         case.reason,
-        case.time,
+        case.claimed_time or case.time,
         case.until,
         case.review_by,
         case.reviewer or f"waits for {' or '.join(case.reviewers)}",

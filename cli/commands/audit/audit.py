@@ -34,7 +34,7 @@ from typing_extensions import override
 
 from caretrace.answers.emergency import Emergency
 from caretrace.answers.fields import Omittable
-from caretrace.answers.trail import TrailLine
+from caretrace.answers.trail import TrailLine, time_in_period
 from caretrace.client import trail_lines
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json
@@ -679,8 +679,8 @@ class _Disclosure(msgspec.Struct, kw_only=True):
     "caretrace audit disclosures pia --fold --format csv --node north > disclosures.csv",
 )
 @click.argument("who", metavar="PATIENT")
-@click.option("--from", "from_s", type=SINCE, help="From this block time on.  [six years ago]")
-@click.option("--until", "until_s", type=UP_TO, help="Up to this block time; a day includes its end.")
+@click.option("--from", "from_s", type=SINCE, help="From this time on.  [six years ago]")
+@click.option("--until", "until_s", type=UP_TO, help="Up to this time; a day includes its end.")
 @click.option("--by", metavar="MEMBER", type=hospital_name, help="Only disclosures by this member.")
 @click.option("--fold", "is_folded", is_flag=True, help="Combine disclosures to one recipient for one purpose.")
 @click.option("--all", "is_whole", is_flag=True, help="Also list exempt disclosures, with the reason.")
@@ -727,7 +727,8 @@ def list_disclosures(
     served = {
         (line.served_transaction, line.record, _log_line(line)): line
         for line in filter(None, map(_as_disclosed, lines))
-        if since <= (line.served_time or "") <= until and (by is None or line.custodian in (None, by))
+        if time_in_period(line.served_time or "", line.claimed_time or None, since, until)
+        and (by is None or line.custodian in (None, by))
     }
     why = {read: _exemption(line, unjustified, is_authorised=is_authorised) for read, line in served.items()}
     addresses = {member: _address(session, member) for member in {line.member for line in served.values()}}
@@ -777,7 +778,7 @@ def _entries_of_charts(
         lines += own
         further.exports += found.exports
         further.gaps += found.gaps
-    return sorted([*lines, *further.exports], key=lambda line: line.time), further
+    return sorted([*lines, *further.exports], key=lambda line: line.claimed_time or line.time), further
 
 
 def _six_years_ago() -> int:
@@ -850,14 +851,17 @@ def _disclosure(
     is_possible = isinstance(entry, ExportWithoutEntry) and entry.possible
     if is_possible:
         what = f"possibly {what}"
+    if entry.claimed_time:
+        what = f"{what}, without a quorum (reported {format_local_time(entry.time)})"
+    date = entry.claimed_time or entry.served_time or ""
     who = format_actor(session.wallet, entry.actor, entry.actor_name, entry.actor_role)
     return _Disclosure(
-        date=entry.served_time or "",
+        date=date,
         recipient=", ".join(dict.fromkeys([who, entry.hospital or entry.member])),
         address=addresses[entry.member],
         what=f"{what}, a copy to keep" if entry.action == "hold-record" else what,
         purpose=PURPOSES.get(entry.purpose or "", entry.purpose),
-        last=entry.served_time or "",
+        last=date,
         transaction=entry.served_transaction or "",
         requester=entry.actor,
         member=entry.member,

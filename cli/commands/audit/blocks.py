@@ -30,7 +30,7 @@ from cli.times import TimeParam
     help="List only entries of this kind.",
 )
 @click.option("--patient", metavar="DID", help="List this patient's trail. A name in your wallet works too.")
-@click.option("--from", "from_s", type=TimeParam(is_past=True), help="From this block time on; 7d is a week ago.")
+@click.option("--from", "from_s", type=TimeParam(is_past=True), help="From this time on; 7d is a week ago.")
 @click.option(
     "--until", "until_s", type=TimeParam(is_end=True, is_past=True), help="Up to this time; a day includes its end."
 )

@@ -31,7 +31,7 @@ from msgspec import UNSET
 
 from caretrace.answers import ledger as answers
 from caretrace.answers.record import MemberRemoval
-from caretrace.answers.trail import TrailLine
+from caretrace.answers.trail import TrailLine, time_in_period
 from caretrace.keys.did import encode_did, is_did, parse_did
 from caretrace.protocol.access import (
     AccessDeniedOften,
@@ -46,6 +46,7 @@ from caretrace.protocol.block import OUTCOME, Event, Header, Outcome, single_out
 from caretrace.protocol.consent import ConsentRequested, ConsentRevoked, ExclusionEnded, Provision, RequestEvent
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.emergency import (
+    OUTAGES_SUBJECT,
     EmergencyDenied,
     EmergencyOpened,
     EmergencyReviewed,
@@ -204,20 +205,24 @@ def trail_outcomes(
     until_ms: int | None = None,
     after: int = 0,
     is_newest_first: bool = False,
+    only_by_block_time: bool = False,
+    before_ms: int | None = None,
 ) -> Iterator[tuple[int, int, int, Outcome]]:
-    """Yield the outcomes of a trail with height, index and time, oldest first, between two block times, inclusive.
+    """Yield the outcomes of a trail with height, index and block time, oldest first, in a period, inclusive.
 
-    It continues above the height ``after``, at which the previous page ended.
+    It continues where the previous page ended: above the height ``after``, or below the block time ``before_ms``.
+    ``only_by_block_time`` ignores claimed times, for a feed that must give each entry in one period only.
     """
-    places = _trail(ledger, subject, _first_height(ledger, head_height, from_ms, after))
-    if is_newest_first:
-        last = _last_height(ledger, head_height, until_ms)
-        places = reversed([place for place in places if place[0] <= last])
+    head_height = _last_height(ledger, head_height, None if before_ms is None else before_ms - 1)
+    heights = range(_first_height(ledger, head_height, from_ms, after), _last_height(ledger, head_height, until_ms) + 1)
+    reported = set() if only_by_block_time else _reported_outside(ledger, head_height, from_ms, until_ms, after)
+    others = [height for height, _ in reported]
+    last = max([heights.stop - 1, *others])
+    around = takewhile(lambda place: place[0] <= last, _trail(ledger, subject, min([heights.start, *others])))
+    places = (place for place in around if place[0] in heights or place in reported)
     is_patient = isinstance(PEOPLE.get(ledger.state, subject), Patient)
-    for height, index in places:
+    for height, index in reversed([*places]) if is_newest_first else places:
         header = ledger.header(height)
-        if until_ms is not None and header.time_ms > until_ms:
-            return
         outcome = ledger.outcome(height, index)
         # Attack: a refused request cites a patient's DID as its emergency, to put an entry outside the proof.
         if not is_patient or header.version < HEADS_SINCE or subject in concerned(outcome.events, subject):
@@ -260,6 +265,25 @@ def _last_height(ledger: LedgerReader, head_height: int, until_ms: int | None) -
     lowest = ledger.history_from if ledger.history_from > 1 else 0
     heights = range(lowest, head_height + 1)
     return lowest + bisect_right(heights, until_ms, key=lambda height: ledger.header(height).time_ms) - 1
+
+
+def claimed_ms_of(outcome: Outcome) -> int | None:
+    """Return when an outcome happened by its signer's word, if that was without a quorum."""
+    return next((each.claimed_ms for each in outcome.events if isinstance(each, OutageNoted)), None)
+
+
+def _reported_outside(
+    ledger: LedgerReader, head_height: int, from_ms: int, until_ms: int | None, after: int
+) -> set[tuple[int, int]]:
+    """Return height and index of the outcomes that belong to a period although their blocks do not."""
+    found = set[tuple[int, int]]()
+    for height, index in ledger.trail(OUTAGES_SUBJECT, from_height=max(after + 1, ledger.history_from)):
+        time_ms = ledger.header(height).time_ms
+        if height <= head_height and time_in_period(time_ms, None, from_ms, until_ms) is None:
+            claimed_ms = claimed_ms_of(ledger.outcome(height, index))
+            if time_in_period(time_ms, claimed_ms, from_ms, until_ms) is not None:
+                found.add((height, index))
+    return found
 
 
 def _trail(ledger: LedgerReader, subject: bytes, start: int) -> Iterator[tuple[int, int]]:
@@ -341,8 +365,8 @@ def _show_entry(
         proposal=format_id("proposal", getattr(event, "proposal", None)) or UNSET,
     )
     _add_emergency(line, ledger.state, event)
-    if note := next((each for each in outcome.events if isinstance(each, OutageNoted)), None):
-        line.claimed_time = format_time_ms(note.claimed_ms)
+    if (claimed_ms := claimed_ms_of(outcome)) is not None:
+        line.claimed_time = format_time_ms(claimed_ms)
     if isinstance(event, AccessPermitted):
         _add_serving(line, ledger, event, is_disclosed=isinstance(outcome.events[-1], AccessServed))
     add_study_fields(line, event, subject)
@@ -713,9 +737,10 @@ def network_audit_trail(
     member: str | None = None,
     filter_blocks: Callable[[range], Iterable[int]] | None = None,
     is_newest_first: bool = False,
+    only_by_block_time: bool = False,
     viewer: LedgerViewer | None = None,
 ) -> Iterator[tuple[int, TrailLine | None]]:
-    """Yield the height of every outcome between two block times, oldest first, with its entry of the trail.
+    """Yield the height of every outcome in a period, as ``trail_outcomes`` selects them, with its entry of the trail.
 
     An entry is None if the outcome has none of its own (a read is one entry), or is not about ``member``: its people,
     its patients, or records that it holds. Each entry also names the patient's ``sponsor``, ``is_patient`` marks her
@@ -728,10 +753,15 @@ def network_audit_trail(
     names = set() if member is None else set(member_and_predecessors(member, ledger.state))
     heights = range(_first_height(ledger, head_height, from_ms, after), _last_height(ledger, head_height, until_ms) + 1)
     assert not (filter_blocks and is_newest_first), "the index lists the oldest blocks first"
-    for height in reversed(heights) if is_newest_first else (filter_blocks or iter)(heights):
+    reported = set() if only_by_block_time else _reported_outside(ledger, head_height, from_ms, until_ms, after)
+    others = sorted({height for height, _ in reported}, reverse=is_newest_first)
+    within = reversed(heights) if is_newest_first else (filter_blocks or iter)(heights)
+    for height in merge(within, others, reverse=is_newest_first):
         nothing = HIDDEN if filter_blocks else (height, None)
         time_ms = ledger.header(height).time_ms
-        outcomes = list(enumerate(ledger.outcomes(height)))
+        outcomes = [
+            each for each in enumerate(ledger.outcomes(height)) if height in heights or (height, each[0]) in reported
+        ]
         for index, encoded in reversed(outcomes) if is_newest_first else outcomes:
             outcome = OUTCOME.decode(encoded)
             seen = visible_outcomes(viewer, ledger, height, index, outcome)
