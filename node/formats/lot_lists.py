@@ -137,7 +137,7 @@ def _read_table(table: Table, gtin: str) -> LotList:
     # The name of the column may also stand between two groups of lots.
     for _, row, line in table._replace(below=iter(table.above)).rows():
         above = zip(meanings, row, strict=False) if len(header) > 1 else [("lot", line)]
-        if any(meaning == "lot" and _may_be_lots(cell) for meaning, cell in above):
+        if any(meaning == "lot" and _may_be_lots(cell) for meaning, cell in above) or any(map(_names_lots, row)):
             raise LotListError("lots.no_column", line.strip())
     found = LotList([], [])
     product = gtin
@@ -157,6 +157,12 @@ def _read_table(table: Table, gtin: str) -> LotList:
             raise LotListError("lots.not_a_lot", " ".join(row))
         found.lots.extend(lots)
     return found
+
+
+def _names_lots(cell: str) -> bool:
+    """Tell whether a cell is like ``Lots: A17``."""
+    title, _, lots = cell.partition(":")
+    return column_meaning(title) == "lot" and any(map(str.isdigit, lots))
 
 
 def _may_be_lots(line: str) -> bool:

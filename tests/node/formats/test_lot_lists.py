@@ -116,6 +116,7 @@ def test_the_refusal_of_a_workbook_names_its_cause(rows, code, value, monkeypatc
         (b'Lot;Note\nA17;"opened\nA18;x\nA19;"y"\n', "lots.unreadable"),
         (b"A17\nA18\nLots\nB1\n", "lots.no_column"),
         (b"Recall;\nA17;\nLot;Note\nB1;x\n", "lots.no_column"),
+        (b"Lots: A17;\nName;Lot\nJuice;B1\n", "lots.no_column"),
         (b'"Juice, 100 ml",A17\nName,Lot\nJuice,B1\n', "lots.no_column"),
         ("Lot\nA\u201317\n".encode("cp1252"), "lots.unreadable"),
     ],
