@@ -4,10 +4,12 @@ from functools import partial
 
 import pytest
 
+from caretrace.protocol.consent import Exclude, Provision
 from caretrace.protocol.versions import RELEASED
 from tests.support.api_server import services_of
 from tests.support.fhir_gateways import PIA, code_of
 from tests.support.fixtures.read_and_ingest_cost_fixtures import OF_SOUTH, SEARCH, blocks_after, file, login
+from tests.support.two_ehrs import two_ehrs
 
 pytestmark = pytest.mark.slow
 
@@ -66,3 +68,44 @@ async def test_an_emergency_reads_without_a_block_and_is_reported_once(outage, n
     assert blocks_after(chain, height) == [["access.past_emergency"], ["access.past_read"]]
     assert not any(nodes[name].outage_log.owed for name in ("north", "south"))
     assert (await get(records[0])).status_code == 403
+
+
+@pytest.mark.parametrize("restriction", ["", "opt-out", "protection", "exclusion"])
+async def test_an_emergency_in_a_matched_chart_keeps_its_restrictions_and_leaves_its_trace(
+    outage, tmp_path, restriction
+):
+    async with two_ehrs(tmp_path) as region:
+        north, south, chain = region.north, region.south, region.chain
+        south.start(discovery_partners=("north",))
+        if restriction == "exclusion":
+            ada = await north.register_with_key("101", "Ada Berg", national="X123")
+        await north.admit("101", "Ada Berg", national="X123", allergy="Penicillin")
+        await south.admit("901", "Ada Berg", national="X123")
+        assert await south.see("901") == ["Penicillin"]
+        if restriction == "exclusion":
+            assert chain.do("consent.exclude", Exclude(Provision(effect="deny"), True), [ada], "north").code == "ok"
+        elif restriction == "opt-out":
+            await north.desk("/v1/patient-files/objections", number=f"{north.system}|101", by="Carla")
+        elif restriction == "protection":
+            assert await north.send("A08", north.pid("101"), f"PD1{'|' * 12}Y") == "AA"
+        await region.settle()
+        gateway = await south.gateway()
+        mrn = f"{south.system}|901"
+        (found,) = (await gateway.ask("ito", "GET", "/Patient", params={"identifier": mrn}))["entry"]
+        said = [{"name": "reason", "valueCode": "OVRER"}, {"name": "words", "valueString": "no pulse on arrival"}]
+        outage.append("there is no quorum")
+        chain.is_in_outage = chain.is_holding = True
+
+        path = f"/Patient/{found['resource']['id']}/$break-the-glass"
+        await gateway.ask("ito", "POST", path, 201, json={"resourceType": "Parameters", "parameter": said})
+        allergies = await gateway.send("ito", "GET", "/AllergyIntolerance", params={"patient.identifier": mrn})
+
+        outage.clear()
+        chain.is_in_outage = chain.is_holding = False
+        chain.order_held()
+        height = chain.kept.head.height
+        for site in (south, north, south):
+            await site.node.outage_log.step()
+        reported = [method for block in blocks_after(chain, height) for method in block]
+        assert ("Penicillin" in allergies.text, "access.past_read" in reported) == (not restriction, not restriction)
+        assert reported.count("access.past_emergency") == (1 if restriction == "exclusion" else 2)
