@@ -578,6 +578,16 @@ class IdentityReviewWorklist:
                 detail = "that chart already matches a patient with another national identifier; unlink those two first"
                 raise WorklistError("request.invalid", detail)
         await self._index.link_charts(chart, other, "match", by)
+        if await in_thread(self._store.mrns_of, other):
+            return
+        # The other hospital compares again, and a confirmation waives only one difference.
+        await self._index.discovery.ask_for_desk(chart)
+        if (await in_thread(self._index.relations.relations, chart)).grade_of(other) == "possible":
+            detail = (
+                "the charts stay apart, because the national identifier differs, or two of given name, birth date and "
+                "birth order do; call the other hospital, have the wrong details corrected, and then decide again"
+            )
+            raise WorklistError("task.details_differ", detail)
 
     def _unmerge_task(self, chart: bytes, problem_entry: str) -> _Task:
         value = problem_entry.partition("/")[2]

@@ -99,6 +99,7 @@ export default {
   'worklist.trait.address': 'Anschrift',
   'worklist.trait.mrn': 'Patientennummer',
   'trouble.claim.patient_died': 'Das Krankenhaus hat den Tod dieser Person vermerkt. Es gibt keinen Aktivierungsbrief, und niemand kann die Akte übernehmen. Ist das ein Irrtum, lassen Sie es im KIS berichtigen.',
+  'trouble.task.details_differ': 'Die Akten bleiben getrennt: Die landesweite Kennung weicht ab, oder zwei der Angaben Vorname, Geburtsdatum und Geburtsreihenfolge. Rufen Sie das andere Krankenhaus an, lassen Sie die falschen Angaben korrigieren, und entscheiden Sie dann neu.',
   'trouble.task.not_found': 'Das ist schon entschieden, oder die Angaben haben sich geändert.',
   'desk.notCovered': 'Das gilt nicht für die weitere Akte bei {hospitals}.',
   'desk.unnamed': 'Kein Name gespeichert',

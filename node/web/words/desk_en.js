@@ -99,6 +99,7 @@ export default {
   'worklist.trait.address': 'address',
   'worklist.trait.mrn': 'MRN',
   'trouble.claim.patient_died': 'The hospital has recorded this patient’s death. There is no activation letter, and nobody can take over the chart. If that is a mistake, have it corrected in the EHR.',
+  'trouble.task.details_differ': 'The charts stay apart: the national identifier differs, or two of given name, birth date and birth order do. Call the other hospital, have the wrong details corrected, and then decide again.',
   'trouble.task.not_found': 'Somebody has decided this already, or the entries have changed.',
   'desk.notCovered': 'This does not cover their other chart at {hospitals}.',
   'desk.unnamed': 'No name stored',

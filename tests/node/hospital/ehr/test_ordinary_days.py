@@ -5,7 +5,7 @@ import pytest
 from caretrace.keys.did import encode_did
 from caretrace.operations.patient_names import NAME_PATIENT
 from tests.support.fixtures.transfers_fixtures import BOTH, transfer
-from tests.support.two_ehrs import in_region
+from tests.support.two_ehrs import WORKLIST, in_region
 
 pytestmark = pytest.mark.slow
 DAY_MS = 86_400_000
@@ -120,32 +120,35 @@ async def test_a_visit_that_was_booked_on_the_wrong_patient_moves_to_the_right_o
     assert (await north.see("101"), await north.see("102"), len(await north.tasks())) == (403, ["source.identity"], 2)
 
 
+@pytest.mark.parametrize("duplicate", [("Unknown Female", ""), ("Anne Petit", "1967-03-04")])
 @in_region
-async def test_a_duplicate_that_the_first_hospital_merges_later_is_read_at_the_second(north, south):
+async def test_a_duplicate_that_the_first_hospital_merges_later_is_read_at_the_second(north, south, duplicate):
     await transfer(north, south)
-    await north.admit("102", "Unknown Female", "", allergy="Latex")
+    await north.admit("102", *duplicate, allergy="Latex")
     await north.region.settle()
 
     await north.merge("102", "101")
 
-    assert (await south.see("901"), await south.tasks()) == (["Contrast", "Latex", "Penicillin"], [])
+    assert await south.see("901") == ["Contrast", "Latex", "Penicillin"]
+    assert (await south.tasks(), await north.tasks()) == ([], [])
     await north.unmerge("101", "102")
     assert await south.see("901") == [*BOTH, "source.identity"]
 
 
 @in_region
-async def test_a_later_duplicate_with_another_name_and_birth_date_is_a_gap_until_the_desk_corrects_it(north, south):
+async def test_the_desk_is_told_to_correct_the_details_if_its_confirmation_cannot_match_two_charts(north, south):
     await transfer(north, south)
-    await north.admit("102", "Anne Petit", "1967-03-04", allergy="Latex")
+    await north.admit("102", "Anne Petit", "1967-03-04", national="X123", allergy="Latex")
     await north.region.settle()
-
     await north.merge("102", "101")
+    (task,) = await north.tasks()
+
+    assert await north.desk(WORKLIST, task=task["task"], decision="same") == "task.details_differ"
 
     assert await south.see("901") == [*BOTH, "source.linked", "source.possible_match"]
     await north.desk(
         NAME_PATIENT.path(), number="102", given="Ada", family="Berg", birth_date="1960-01-02", same_person=True
     )
-    await north.decide("match", "same")
     assert (await south.see("901"), await north.tasks()) == (["Contrast", "Latex", "Penicillin"], [])
 
 
