@@ -114,7 +114,7 @@ def test_after_the_node_has_healed_its_ledger(network: RunningNetwork) -> None:
 def test_after_a_change_of_epoch_that_the_node_has_missed(network: RunningNetwork) -> None:
     revocation = accepted_by_south_alone(network)
     network.start("north", "east", "west")
-    rekeyed = network.ask("members", "rekey", "--node", "west", "--key", cold_key(network, "west"))
+    rekeyed = network.ask("members", "rekey", "--force", "--node", "west", "--key", cold_key(network, "west"))
     network.kill("west")
 
     network.ask("testnet", "up")
