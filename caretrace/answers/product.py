@@ -459,6 +459,8 @@ class RecallTask(Struct, kw_only=True):
     done_by: Did | None
     packs: Omittable[list[DispensedPack]] = UNSET
     contacts: Omittable[list[PatientContact]] = UNSET
+    number: Omittable[str] = UNSET
+    """The MRN of a patient whose name this member does not have, until the task is done."""
 
 
 class RecallNotice(Struct, kw_only=True):

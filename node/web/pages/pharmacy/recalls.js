@@ -20,7 +20,7 @@ import { recallForm } from './recall_form.js';
  * @typedef {import('./frame.js').Feed<Notices>} Feed
  * @typedef {{ serial: string | null, given: string, given_by: string | null, is_implant?: boolean }} Pack
  * @typedef {{ task: string, kind: string, who: string | null, done: string | null, done_by: string | null,
- *   packs?: Pack[], contacts?: import('../contacts.js').Contact[] }} Task
+ *   packs?: Pack[], number?: string, contacts?: import('../contacts.js').Contact[] }} Task
  * @typedef {object} Recall
  * @property {string} gtin
  * @property {import('./goods.js').Product | null} product
@@ -74,7 +74,7 @@ export const shelfText = ({ shelf, recalled_packs: count }) =>
  * @param {Recall | EnteredRecall} recall
  * @param {Task} task
  */
-function taskText({ names }, recall, { kind, who, done, contacts = [] }) {
+function taskText({ names }, recall, { kind, who, done, number, contacts = [] }) {
   if ('lots' in recall) return html`<b>${words('recalls.checkShelf')}</b><small>${words('recalls.notCounted')}</small>`;
   const { shelf, recalled_packs: count } = recall;
   if (kind === 'shelf') {
@@ -84,7 +84,7 @@ function taskText({ names }, recall, { kind, who, done, contacts = [] }) {
   }
   if (kind === 'unnamed') return html`<b>${words('recalls.unnamed', { count: recall.unnamed })}</b><small>${words('recalls.unnamedWhy')}</small>`;
   if (['patient', 'callback'].includes(kind)) {
-    const { number: mrn } = names.nameOnFile(who);
+    const mrn = number ?? names.nameOnFile(who).number;
     return html`<b>${words('recalls.tell')} ${names.patient(who)}</b>${mrn ? ` · ${words('implant.mrn', { mrn: mrnValue(mrn) })}` : ''}
       ${kind === 'callback' ? html`<p>${words('recalls.callback')}</p>` : omitted}
       ${done ? omitted : html`<p class="contacts">${contacts.length ? contactLinks(contacts) : words('recalls.noPhone')}</p>`}

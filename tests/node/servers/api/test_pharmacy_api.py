@@ -153,6 +153,30 @@ def test_a_recall_shows_telephone_numbers_only_with_an_entry_in_the_patients_acc
     at_the_counter(tmp_path, work)
 
 
+def test_a_recall_shows_the_mrn_of_a_forgotten_patient_and_logs_that(tmp_path: Path) -> None:
+    async def work(pharmacy: Pharmacy) -> None:
+        async def numbers() -> list[str | None]:
+            (recall,) = (await pharmacy.notices())["recalls"]
+            return [task.get("number") for task in recall["tasks"] if task["kind"] == "patient"]
+
+        services = pharmacy.services
+        mrns = ["urn:west|4711"]
+        await services.mrn_index.remember(PIA.key, mrns, None)
+        services.patient_search.names.learn(PIA.key, mrns, demographics_of([{"name": [{"family": "Holm"}]}]))
+        await pharmacy.act("give", "0001", **FOR_PIA)
+        await pharmacy.recall()
+        assert await numbers() == [None]
+
+        services.patient_search.names.forget(mrns)
+
+        with patch.object(services.access_log, "ingest", side_effect=AccessLogStorageError("the disk is full")):
+            assert await numbers() == [None]
+        assert await numbers() == mrns
+        assert "name and number" in [line.what for line in services.access_log.page(encode_did(PIA.key)).waiting]
+
+    at_the_counter(tmp_path, work)
+
+
 def test_a_code_that_lacks_the_serial_number_of_its_pack_gives_nothing_out_but_shows_its_recall(tmp_path: Path) -> None:
     async def work(pharmacy: Pharmacy) -> None:
         async def scan() -> tuple[str, bool]:
