@@ -505,8 +505,9 @@ def build_erasure_report(wallet: Wallet, shown: Json) -> CommandResult:
     body = format_fields((name, value or None) for name, value in needed.items())
     tables = (
         format_table(["HOLDER", "ANSWER", "DESTROYED", "KEPT BECAUSE OF", "UNTIL"], answers, "no member holds it"),
-        format_table(["READ BEFORE", "BY", "AT", "FOR"], read, "nobody had read it")
+        format_table(["READ BEFORE", "BY", "AT", "FOR"], read, "no read of it is on the ledger")
         + format_hospital_contacts(msgspec.to_builtins(readers)),
+        "A study's export names no records, and may have had this one. caretrace audit patient lists the exports.",
     )
     remains = _describe_remains(erasure)
     said = CommandResult(shown, format_fields(about.items()), remains).with_sentence(

@@ -13,6 +13,7 @@ from caretrace.client.times import rfc3339_from_ms
 from caretrace.clinical.encrypted_extracts import ExportChunk
 from caretrace.keys.did import encode_did
 from caretrace.protocol.ids import IdKind
+from caretrace.protocol.record import RequestErasure
 from node.hospital.access_log.store import AccessLogStorageError
 from node.hospital.research import export_chunks
 from node.ledger.contracts.export_list import EXPORTS
@@ -323,3 +324,15 @@ def test_reports_agree_with_a_model_of_repeated_interrupted_and_continued_export
         listed = world.disclosures(number, starts[0])["disclosures"]
         counts = [sum(name in each for each in listed) for name in ("date", "possible", "line")]
         assert counts == [shown + possible + logged, possible, logged]
+
+
+def test_the_erasure_of_an_exported_record_does_not_say_that_nobody_has_read_it(world):
+    world.export()
+    (record,) = world.records[0]
+    request = RequestErasure(IdKind.RECORD.parse(record))
+    assert world.chain.do("record.request_erasure", request, world.patients[:1]).code == "ok"
+
+    said = world.network.run("record", "erasure", record, "--node", "north").stdout
+
+    assert "nobody" not in said
+    assert "A study's export names no records, and may have had this one" in said
