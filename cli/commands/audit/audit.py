@@ -57,7 +57,7 @@ from caretrace.operations.trail import NETWORK_TRAIL, PATIENT_TRAIL, PRACTITIONE
 from caretrace.protocol.block import Event
 from caretrace.protocol.codes import CATEGORIES, PURPOSES
 from caretrace.protocol.ids import IdKind
-from caretrace.protocol.study import EXPORT_ACTION, name_export
+from caretrace.protocol.study import EXPORT_ACTION, EXPORT_DETAIL, CohortPulled, name_export
 from caretrace.protocol.transaction import METHODS
 from cli.access_log import (
     AccessReportFetcher,
@@ -440,9 +440,9 @@ def audit_member(session: Session, name: str | None, form: str, **bounds: int | 
     First all open emergencies: those that this member has to review (review-due), and those of its own people and
     patients that others review (emergency-open). Then, for the period: permits that were not served (not-served),
     refusals (refused), records that its people read elsewhere (read-elsewhere), records of its patients or in its
-    custody that others read (read-here), and its own records that its people read (read-own). A copy at a member
-    counts as read. The command also counts the emergencies that each of its people opened, and those about its
-    patients.
+    custody that others read (read-here), its own records that its people read (read-own), and each patient in a
+    study's export (exported). A copy at a member counts as read. The command also counts the emergencies that each
+    of its people opened, and those about its patients.
     """
     query = period_query(**bounds)
     member = name or session.status.member
@@ -450,7 +450,7 @@ def audit_member(session: Session, name: str | None, form: str, **bounds: int | 
     found = fetch_whole_trail(session, NETWORK_TRAIL.path(), member=member, **query)
     names = {member, *fetch_member(session, member).predecessors}
     lines = [(parse_trail_entry(each), each) for each in found.entries]
-    for finding in ("not-served", "refused", "read-elsewhere", "read-here", "read-own"):
+    for finding in ("not-served", "refused", "read-elsewhere", "read-here", "read-own", "exported"):
         entries += [
             {"finding": finding, **each} for line, each in lines if _member_finding(line, names, found.time) == finding
         ]
@@ -511,6 +511,8 @@ def _by_person(openings: Iterable[AnnotatedTrailEntry]) -> list[_EmergencyCount]
 def _member_finding(entry: AnnotatedTrailEntry, names: set[str], now: str) -> str | None:
     if entry.outcome != "ok":
         return "refused"
+    if (entry.action, entry.detail) == (CohortPulled.action, EXPORT_DETAIL):
+        return "exported"
     # "hold-record" is a copy at a member. ``names`` are the audited member and those that it has taken over.
     if entry.action not in ("read", "hold-record"):
         return None

@@ -336,3 +336,16 @@ def test_the_erasure_of_an_exported_record_does_not_say_that_nobody_has_read_it(
 
     assert "nobody" not in said
     assert "A study's export names no records, and may have had this one" in said
+
+
+def test_a_hospitals_report_lists_its_exported_patients_and_the_leaders_lists_all(world):
+    def exported(node):
+        wallet = {"CARETRACE_WALLET": str(world.network.folder / "officer")}
+        said = world.network.run("audit", "member", "--json", "--node", node, environment=wallet).stdout
+        found = [each for each in json.loads(said)["entries"] if each["finding"] == "exported"]
+        return sorted(world.dids.index(each["patient"]) for each in found)
+
+    world.export()
+
+    assert exported("north") == [0, 3, 6]
+    assert exported("south") == [*range(7)]
