@@ -25,7 +25,8 @@ def stunnel(folder, sender, feed):
     """Yield the port at which a sender's stunnel takes plain MLLP."""
     port = free_port()
     (service,) = re.findall(r"```ini\n(.*?)```", PAGE, re.DOTALL)
-    own = {"10.0.0.5:2575": feed, ":2576": f":{port}", "engine.": f"{folder / sender}.", "feed-ca": f"{folder}/feed"}
+    own = {"10.0.0.5:2575": feed, ":2576": f":{port}"}
+    own |= {"north-engine": f"{folder / sender}", "north-feed": f"{folder}/north-feed"}
     service = re.sub("|".join(map(re.escape, own)), lambda found: own[found[0]], service)
     assert f"connect = {feed}\n" in service
     settings = folder / f"{sender}.conf"
@@ -42,15 +43,13 @@ def send(port, potassium):
 
 
 def test_a_trusted_engine_delivers_and_another_one_is_refused_and_reported(tmp_path):
-    for name in ("feed", "engine", "stranger"):
-        make_certificate(tmp_path, f"{name}.north.example", days=90).rename(tmp_path / f"{name}.pem")
-        (tmp_path / "front.key").rename(tmp_path / f"{name}.key")
+    stranger = make_certificate(tmp_path, "stranger.north.example", days=90)
+    (tmp_path / "stranger.pem").write_text(stranger.read_text() + (tmp_path / "front.key").read_text())
     (command,) = re.findall(r"^    caretrace (setup hl7 .*)", PAGE, re.MULTILINE)
-    words = [str(tmp_path / each) if "." in each else each for each in shlex.split(command)]
     with running_network(tmp_path / "net", "--pilot") as network:
         north = network.place("north")
         network.kill("north")
-        network.ask(*words, "--home", str(north.home))
+        network.ask(*shlex.split(command), "--home", str(north.home))
         network.start("north")
 
         def at_north(*command):
@@ -59,7 +58,7 @@ def test_a_trusted_engine_delivers_and_another_one_is_refused_and_reported(tmp_p
         with stunnel(tmp_path, "stranger", north.mllp) as port:
             assert send(port, 4.1) == b""
         until(lambda: "does not trust its certificate" in " ".join(at_north("problems").split()))
-        with stunnel(tmp_path, "engine", north.mllp) as port:
+        with stunnel(tmp_path, "north-engine", north.mllp) as port:
             assert b"MSA|AA" in send(port, 6.9)
 
         until(lambda: network.ask("source", "status", "--node", "north")["feed"]["outcomes"] == {"stored": 1})
