@@ -124,17 +124,15 @@ class MatchedChartFinder:
         if request.reader is None or not await self._context.catch_up(request.height):
             return None
         state = self._context.state
-        person = PEOPLE.get(self._context.state, request.reader)
-        if (
-            not person
-            or not is_member_or_successor(peer, person.member, state)
-            or not (
-                self.may_read(request.reader, request.chart) or is_activated_by(state, request.chart, request.reader)
-            )
-        ):
+        person = PEOPLE.get(state, request.reader)
+        if not person or not is_member_or_successor(peer, person.member, state):
+            return None
+        # Decide this before the lookup: an activation can end meanwhile.
+        is_patient = is_activated_by(state, request.chart, request.reader)
+        if not (is_patient or self.may_read(request.reader, request.chart)):
             return None
         matches, linked = await self._lookups.get(self._matched_and_linked, request.chart)
-        if not is_activated_by(state, request.chart, request.reader):
+        if not is_patient:
             matches = visible_matches(self._context, request.reader, request.chart, matches, linked)
         return tuple(matches)
 

@@ -1,6 +1,6 @@
 """A patient adds her chart at another hospital to her account with a code. A wrong match gives nobody a chart."""
 
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from msgspec.structs import replace
@@ -86,6 +86,23 @@ async def test_she_gets_no_notice_of_a_chart_that_she_has_added(north, south):
     await north.node.ehr.discovery.store_link(ada.key, link)
 
     send_notice.assert_not_called()
+
+
+@in_region
+async def test_a_hospital_survives_an_activation_that_ends_while_it_looks_up_the_matches(north, south):
+    ada, *_ = await with_copied_consent(north, south)
+    chart = south.chart("901")
+    finder = south.node.ehr.matches
+    look_up = finder._lookups.get
+
+    async def end_and_look_up(*what):
+        ended = north.region.chain.do("identity.end_delegation", EndDelegation(chart, ada.key), [ada], "north")
+        assert ended.code == "ok"
+        return await look_up(*what)
+
+    finder._lookups = Mock(get=end_and_look_up)
+
+    assert await north.node.ehr.matches.of_activated_chart(chart, ada.key) == [ada.key]
 
 
 def allergy_at(south):
