@@ -22,6 +22,7 @@ export function searchForm(here) {
     }
     if (patients.some((each) => each.merged_with)) await loadWordsOf('desk');
     const isOnePerson = patients.length <= 1 + (only?.merged_with?.length ?? 0);
+    const mayAskAll = !everywhere && !isForConsent && !here.me.mayNotOpenEmergency;
     say('');
     found.replaceChildren(...present([
       h('h2', {}, words(patients.length ? 'search.found' : everywhere || isForConsent ? 'search.nobodyAnywhere' : 'search.nobody', { count: isOnePerson && only ? 1 : patients.length })),
@@ -31,6 +32,7 @@ export function searchForm(here) {
       everywhere && !/\p{L}[\s,.]+\p{L}/u.test(typed.name) && h('p', { role: 'alert', id: 'needs-given' }, words('search.needsGiven')),
       unanswered.length > 0 && h('p', { role: 'alert' }, words('search.silent', { hospitals: here.names.hospitals(unanswered) })),
       patients.length > 0 && h('ul', { class: 'lines' }, patients.map((each) => foundLine(here, each, everywhere, isForConsent))),
+      mayAskAll && !only?.patient && h('p', {}, words('search.askAll')),
     ]));
     found.focus();
   });

@@ -74,3 +74,18 @@ for (const [who, patients, heading] of [
     assert.match(page.querySelector('[id=found]').wording, /Merged with MRN 3.*Merged with MRN 1/);
   });
 }
+
+for (const [who, patients, mayNotOpenEmergency] of [
+  ['a physician who finds a patient without a chart is', [{ ...TOM, patient: null }], false],
+  ['a physician who finds nobody is', [], false],
+  ['a pharmacist who finds nobody is not', [], true],
+]) {
+  test(`${who} pointed to the emergency's search`, async () => {
+    globalThis.fetch = async () => Response.json({ patients, unanswered: [] });
+    const page = drawn(searchForm({ me: { kind: 'staff', member: 'north', mayNotOpenEmergency }, names: { hospital: () => 'North' } }));
+
+    await page.querySelector('form').happens('submit');
+
+    assert.equal(/Another hospital may have a chart.*ask all hospitals/.test(page.querySelector('[id=found]').wording), !mayNotOpenEmergency);
+  });
+}

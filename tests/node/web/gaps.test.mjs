@@ -172,5 +172,5 @@ test('a chart names the hospitals that were not asked, without an alert', () => 
   const page = drawn(arrivingRecords(here, PIA, { ...EMPTY, not_asked: ['east', 'west'] }, () => []));
 
   assert.equal(page.all('[role=alert]')[0].hidden, true);
-  assert.match(page.all('p.soft')[0].wording, /^Not asked for their own charts of this patient: East.* and West/);
+  assert.match(page.all('p.soft')[0].wording, /^This page does not look for other charts of this patient at East.* and West/);
 });
