@@ -165,7 +165,8 @@ def test_one_raft_node_comes_back_from_a_killed_nodes_copy_and_its_export_verifi
             until(lambda: network.place("north").pid)
             waiting.send_signal(signal.SIGTERM)
         assert network.place("north").pid is None
-        assert json.loads(operators.run("north", USUAL_RESTORE).stdout)["diagnosis"] == "quorum_lost"
+        again = operators.run("north", USUAL_RESTORE)
+        assert json.loads(again.stdout).get("diagnosis") == "quorum_lost", again.stdout + again.stderr
         operators.restore("north", options="--ledger-copy snapshot")
         operators.reopen(["north"], ["north"])
 
