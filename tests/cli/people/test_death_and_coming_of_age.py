@@ -106,7 +106,7 @@ def test_a_guardianship_and_an_opt_out_say_which_chart_they_do_not_cover(desk: D
         (f"consent grant --patient {ward} --as paul --to east --purpose TREAT", "chart at another hospital"),
         (f"patient end-guardianship --patient {ward} --guardian paul", "chart at south"),
         ("patient object 8", "chart at south"),
-        ("patient object 8 --withdraw", "chart at south"),
+        ("patient object 8 --withdraw", "at another hospital stays"),
     ):
         done = desk.network.run(*command.split(), "--node", "north")
         assert (done.exit_code, uncovered in done.stderr) == (0, True), done.output
