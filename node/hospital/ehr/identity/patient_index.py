@@ -309,7 +309,9 @@ class MasterPatientIndex:
             if identifiers and self.store.system:
                 await self.discovery.request(each, is_visit=False)
                 await self.resync(each)
-            await self.treatments.review(each)
+        # A review covers all charts of its person.
+        await self.treatments.review(chart)
+        await self.treatments.review(link.chart)
 
     async def review_old_merge(self, duplicate: str, survivor: str) -> None:
         """Give the desk a merge of two charts that release 0.7.0 only noted. The EHR may have undone it since."""
