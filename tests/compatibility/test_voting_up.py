@@ -119,8 +119,9 @@ def test_a_node_that_is_left_behind_stops_at_version_9_and_catches_up_once_it_is
         proposed = accept_upgrade(new, 9, "north", "south", "east")
         until(has_moved, 400, every_s=5)
         until(lambda: old.place("west").pid is None)
+        # A node gives up its home before it prints why it has stopped.
+        until(lambda: "the network now follows protocol version 9" in old.log("west"))
 
         assert proposed["left_behind"] == ["west"]
-        assert "the network now follows protocol version 9" in old.log("west")
         new.start("west")
         assert_a_new_patient_proves_her_trail(replace(new, is_one_story=True), folder)
