@@ -8,8 +8,9 @@ import logging
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Sequence
-from functools import partial
-from typing import ClassVar, Generic, NamedTuple, TypeVar
+from dataclasses import dataclass
+from functools import cached_property, partial
+from typing import ClassVar, Generic, TypeVar
 
 import trio
 from typing_extensions import override
@@ -27,15 +28,23 @@ Key = TypeVar("Key", bound=Hashable)
 log = logging.getLogger("caretrace.custody")
 
 
-class CommittedBlock(NamedTuple):
+@dataclass(frozen=True)
+class CommittedBlock:
     """A block that has just been committed, with the encoded outcome of each transaction."""
 
     header: Header
     transactions: Sequence[Transaction]
     outcomes: Sequence[bytes]
 
+    @cached_property
+    def _methods(self) -> set[str]:
+        return {transaction.method.name for transaction in self.transactions}
+
     def events(self, method_prefix: str) -> Iterator[tuple[Transaction, Event]]:
         """Yield the events of the transactions whose method has this prefix. Other outcomes are not decoded."""
+        # Most workers ask for methods that most blocks lack.
+        if not any(method.startswith(method_prefix) for method in self._methods):
+            return
         for transaction, outcome in zip(self.transactions, self.outcomes, strict=True):
             if transaction.method.name.startswith(method_prefix):
                 yield from ((transaction, event) for event in OUTCOME.decode(outcome).events)

@@ -99,9 +99,8 @@ class PersonNoticeExchange(PersistentPatientWorker):
     @override
     def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
         """Yield the charts whose exclusions have changed, if this hospital can read their topics."""
-        charts = (
-            each.patient for _, each in block.events("consent.") if isinstance(each, ExclusionSet | ExclusionEnded)
-        )
+        events = (event for method in ("consent.exclude", "consent.end_exclusion") for _, event in block.events(method))
+        charts = (each.patient for each in events if isinstance(each, ExclusionSet | ExclusionEnded))
         return filter(partial(_keeps_label_key, self._context.state, self._context.member), charts)
 
     @override
