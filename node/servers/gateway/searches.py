@@ -61,7 +61,7 @@ from node.servers.gateway.includes import (
     check_result_inclusion,
     read_report_results,
 )
-from node.servers.gateway.incomplete import RAW_MESSAGE, STATUS_UNKNOWN, SearchGaps, may_omit_refused_record
+from node.servers.gateway.incomplete import RAW_MESSAGE, SearchGaps, may_omit_refused_record
 from node.servers.gateway.patient_identity import find_matched_charts
 from node.servers.gateway.people import LocalPatient, resolve_patient, resolve_search_patient
 from node.servers.gateway.requests import (
@@ -226,7 +226,7 @@ class RecordSearchHandlers:
         )
         await scan.run(result := SearchResult(SearchGaps(DOCUMENT)), None, 1)
         found = [resource for _, resource in result.matches]
-        if not found and (refusal := result.gaps.refusal) and (refusal.status == 503 or refusal.code == STATUS_UNKNOWN):
+        if not found and (refusal := result.gaps.refusal) and refusal.status == 503:
             raise refusal
         if record.servable and not found:
             # The custodian knows more than the ledger, and does not list it for this caller.
