@@ -97,6 +97,18 @@ def test_destroying_refused_records_is_a_change_and_listing_them_is_not(home, ca
     assert (event["command"], set(event["options"])) == ("vault refused", {"--discard", "--home"})
 
 
+def test_giving_a_practitioner_her_access_back_is_a_change_as_taking_it_is(network, caplog):
+    caplog.set_level(logging.INFO, "caretrace.security")
+    for command in ("enrol ida --role physician", "revoke ida", "reinstate ida --yes"):
+        network.ask("practitioner", *command.split(), "--node", "north")
+    caplog.clear()
+
+    log_pending_changes(Home(network.folder / "north"))
+
+    commands = {json.loads(each.message)["command"] for each in caplog.records if each.name == "caretrace.security"}
+    assert commands == {"practitioner enrol", "practitioner revoke", "practitioner reinstate"}
+
+
 def test_creating_the_keys_for_the_ehr_is_a_change_and_printing_them_again_is_not(events_of):
     (event,) = events_of("source key")
 
