@@ -103,7 +103,7 @@ def person_of(store: ChartRelationStore, state: StateReader, chart: bytes) -> Pe
 def _read_person(store: ChartRelationStore, state: StateReader, chart: bytes) -> Person:
     own = store.relations(chart)
     links = [*_links_of(store, chart, own)]
-    same = tuple(dict.fromkeys(each.chart for each in links if each.grade == "match"))
+    same = _matches_among(links)
     possible = dict.fromkeys(each.chart for each in links if each.grade == "possible" and each.chart not in same)
     linked = tuple(store.linked(state, chart)[0][1:]) if own.links else ()
     verified = dict.fromkeys(each.chart for each in links if _is_verified(each))
@@ -123,6 +123,16 @@ def _read_person(store: ChartRelationStore, state: StateReader, chart: bytes) ->
         auditable=tuple(each for each in auditable if is_unclaimed_patient(state, each)),
         restricting=replace(related, merged=tuple(each for each in merged if each in (*linked, *related.possible))),
     )
+
+
+def same_charts(store: ChartRelationStore, chart: bytes) -> tuple[bytes, ...]:
+    """Return only the ``same`` of a chart's ``Person``, which costs far less. This blocks."""
+    with store.cached_reads():
+        return _matches_among(_links_of(store, chart, store.relations(chart)))
+
+
+def _matches_among(links: Iterable[ChartLink]) -> tuple[bytes, ...]:
+    return tuple(dict.fromkeys(each.chart for each in links if each.grade == "match"))
 
 
 def merged_group(store: ChartRelationStore, chart: bytes) -> dict[bytes, StoredChartRelations]:

@@ -1,5 +1,7 @@
 """Loads what decides about a chart's treatment, and stores what was declared by hand. All calls block on the disk."""
 
+from functools import cache, partial
+
 import msgspec
 from msgspec.structs import replace
 
@@ -9,7 +11,7 @@ from node.hospital.ehr.stays.rules import CarePeriod, Situation
 from node.hospital.member.context import MemberContext
 from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.people.mpi_store import MpiStore
-from node.hospital.people.person import Person, person_of
+from node.hospital.people.person import Person, person_of, same_charts
 from node.hospital.people.protections import PROTECTED
 from node.hospital.people.unclaimed import OBJECTED
 from node.hospital.records.release.chart_holds import ChartHolds
@@ -109,10 +111,11 @@ class SituationReader:
         context = self._context
         # ``sources`` are this hospital's other charts of the person. Their visits, declarations and restrictions count
         # for this chart too. That is how a treatment extends to a match at another hospital.
-        matched = self.person_of(chart).merged
-        own = {each for match in matched for each in (match, *self.person_of(match).merged)} - {chart}
-        sources = [each for each in sorted(own) if chart in self.person_of(each).same]
-        refusal_code = next(filter(None, map(self.refusal_code, (chart, *sources))), "")
+        same = cache(partial(same_charts, self._relations))
+        has_mrn = self._relations.has_mrn
+        own = {each for match in filter(has_mrn, same(chart)) for each in (match, *same(match))} - {chart}
+        sources = [each for each in sorted(own) if has_mrn(each) and chart in same(each)]
+        refusal_code = self._first_refusal_code((chart, *sources))
         # A frozen chart may be another person's. It keeps its own treatment, so that its readers learn of the freeze.
         if not self.index.mrns_of(chart) and any(map(self._holds.is_frozen, sources)):
             sources = []
@@ -130,6 +133,14 @@ class SituationReader:
             ended_ms=max(each.ended_ms for each in rows),
             refusal_code=refusal_code,
         )
+
+    def _first_refusal_code(self, charts: tuple[bytes, ...]) -> str:
+        """Each chart's code reads its whole group. So look first whether any of their MRNs has a restriction."""
+        registrar = self.index.registrar
+        mrns = registrar.protections.group_mrns(mrn for each in charts for mrn in self.index.mrn_index.mrns_of(each))
+        if registrar.protections.policy_under(mrns) == "open" and not registrar.objections.find_under(mrns):
+            return ""
+        return next(filter(None, map(self.refusal_code, charts)), "")
 
     def is_restricted(self, chart: bytes) -> bool:
         """Tell whether a person is protected here, has opted out, or has a frozen chart here."""

@@ -1,10 +1,13 @@
 """A hospital's patient is the group of charts that it has merged. A restriction of one is a restriction of all."""
 
+from unittest.mock import patch
+
 import pytest
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Exclude, Provision
 from caretrace.protocol.emergency import OpenEmergency, SealedWords
+from node.hospital.people import person
 from node.ledger.contracts.entries import PEOPLE
 from tests.support.small_ledger import Actor
 from tests.support.two_ehrs import ELI, in_region
@@ -231,3 +234,17 @@ async def test_a_corrected_mrn_takes_its_restriction_along(north, south, restric
     await north.desk("/v1/patient-names", number=ward.mrn("7061"), replaces=ward.mrn("7060"), **typed)
 
     assert [ward.is_closed("7060"), ward.is_closed("7061")] == [True, True]
+
+
+@in_region
+async def test_a_merge_works_out_the_person_no_more_often_for_each_chart_as_the_group_grows(north):
+    await north.admit(KNOWN, "Ada Berg")
+    for_each_chart = []
+    for charts in range(2, 6):
+        await north.admit(duplicate := f"20{charts}", "Unknown Female", "")
+        with patch.object(person, "_read_person", wraps=person._read_person) as read:
+            await north.merge(duplicate, KNOWN)
+        for_each_chart.append(read.call_count / charts)
+
+    assert len(north.node.ehr.index.person_of(north.chart(KNOWN)).merged) == 4
+    assert 0 < for_each_chart[-1] <= for_each_chart[0]
