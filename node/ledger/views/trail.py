@@ -215,7 +215,8 @@ def trail_outcomes(
     """
     head_height = _last_height(ledger, head_height, None if before_ms is None else before_ms - 1)
     heights = range(_first_height(ledger, head_height, from_ms, after), _last_height(ledger, head_height, until_ms) + 1)
-    reported = set() if only_by_block_time else _reported_outside(ledger, head_height, from_ms, until_ms, after)
+    noted = () if only_by_block_time else _in_blocks_with_reports(ledger, subject, max(after + 1, ledger.history_from))
+    reported = _reported_outside(ledger, noted, head_height, from_ms, until_ms)
     others = [height for height, _ in reported]
     last = max([heights.stop - 1, *others])
     around = takewhile(lambda place: place[0] <= last, _trail(ledger, subject, min([heights.start, *others])))
@@ -273,17 +274,29 @@ def claimed_ms_of(outcome: Outcome) -> int | None:
 
 
 def _reported_outside(
-    ledger: LedgerReader, head_height: int, from_ms: int, until_ms: int | None, after: int
+    ledger: LedgerReader, places: Iterable[tuple[int, int]], head_height: int, from_ms: int, until_ms: int | None
 ) -> set[tuple[int, int]]:
-    """Return height and index of the outcomes that belong to a period although their blocks do not."""
+    """Return those of some heights and indexes whose outcomes belong to a period although their blocks do not."""
     found = set[tuple[int, int]]()
-    for height, index in ledger.trail(OUTAGES_SUBJECT, from_height=max(after + 1, ledger.history_from)):
+    for height, index in places:
         time_ms = ledger.header(height).time_ms
         if height <= head_height and time_in_period(time_ms, None, from_ms, until_ms) is None:
             claimed_ms = claimed_ms_of(ledger.outcome(height, index))
             if time_in_period(time_ms, claimed_ms, from_ms, until_ms) is not None:
                 found.add((height, index))
     return found
+
+
+def _in_blocks_with_reports(ledger: LedgerReader, subject: bytes, start: int) -> Iterator[tuple[int, int]]:
+    """Yield a trail's part in the blocks that report an outage. Each list skips to the other's next block."""
+    while report := next(iter(ledger.trail(OUTAGES_SUBJECT, from_height=start)), None):
+        for height, index in _trail(ledger, subject, report[0]):
+            if height > report[0]:
+                start = height
+                break
+            yield height, index
+        else:
+            return
 
 
 def _trail(ledger: LedgerReader, subject: bytes, start: int) -> Iterator[tuple[int, int]]:
@@ -753,7 +766,8 @@ def network_audit_trail(
     names = set() if member is None else set(member_and_predecessors(member, ledger.state))
     heights = range(_first_height(ledger, head_height, from_ms, after), _last_height(ledger, head_height, until_ms) + 1)
     assert not (filter_blocks and is_newest_first), "the index lists the oldest blocks first"
-    reported = set() if only_by_block_time else _reported_outside(ledger, head_height, from_ms, until_ms, after)
+    noted = () if only_by_block_time else ledger.trail(OUTAGES_SUBJECT, from_height=max(after + 1, ledger.history_from))
+    reported = _reported_outside(ledger, noted, head_height, from_ms, until_ms)
     others = sorted({height for height, _ in reported}, reverse=is_newest_first)
     within = reversed(heights) if is_newest_first else (filter_blocks or iter)(heights)
     for height in merge(within, others, reverse=is_newest_first):

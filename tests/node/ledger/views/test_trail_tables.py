@@ -1,5 +1,7 @@
 """Which entries a trail has, and what they say (docs/spec/contracts/audit.md)."""
 
+from unittest.mock import patch
+
 import pytest
 from msgspec.structs import replace
 
@@ -17,7 +19,13 @@ from caretrace.protocol.access import (
     disclosures_subject,
 )
 from caretrace.protocol.consent import ConsentGranted, ConsentRequested, ConsentRevoked
-from caretrace.protocol.emergency import EmergencyDenied, EmergencyOpened, EmergencyReviewed, EmergencyVouched
+from caretrace.protocol.emergency import (
+    EmergencyDenied,
+    EmergencyOpened,
+    EmergencyReviewed,
+    EmergencyVouched,
+    OutageNoted,
+)
 from caretrace.protocol.members import MemberChanged, ProposalMade, TreatingChanged
 from caretrace.protocol.people import (
     DelegationMade,
@@ -121,6 +129,35 @@ def test_a_node_without_old_blocks_shows_a_later_period(selection, heights):
 def test_it_refuses_a_period_that_may_reach_into_the_missing_blocks(from_ms):
     with pytest.raises(HistoryIncompleteError):
         heights_of(GivenLedger(given(), *4 * [GRANTED], history_from=3), from_ms=from_ms)
+
+
+REPORTED = done(read(), OutageNoted(CASE, 1000, None))
+REPORTED_OF_SAM = done(read(patient=SAM, record=OTHER), OutageNoted(CASE, 1000, None))
+
+
+@table(
+    "selection, heights",
+    {
+        "the period of the claim": ({"until_ms": 1000}, [1, 3, 4, 7]),
+        "its next page": ({"until_ms": 1000, "after": 3}, [4, 7]),
+        "the period of a report": ({"from_ms": 4000, "until_ms": 5000}, [4, 5]),
+        "by block time": ({"until_ms": 1000, "only_by_block_time": True}, [1]),
+    },
+)
+def test_a_read_without_a_quorum_is_in_the_periods_of_its_claim_and_its_report(selection, heights):
+    mixed = [REPORTED_OF_SAM, GRANTED, REPORTED]
+    steps = [GRANTED, REPORTED_OF_SAM, mixed, REPORTED, GRANTED, REPORTED_OF_SAM, REPORTED, REPORTED_OF_SAM]
+
+    assert heights_of(GivenLedger(given(), *steps), **selection) == heights
+
+
+def test_a_trail_reads_none_of_the_reports_about_other_patients():
+    ledger = GivenLedger(given(), GRANTED, *20 * [REPORTED_OF_SAM], [REPORTED_OF_SAM, REPORTED])
+
+    with patch.object(ledger, "outcome", wraps=ledger.outcome) as outcome:
+        assert heights_of(ledger, until_ms=1000) == [1, 22]
+
+    assert {each.args for each in outcome.call_args_list} == {(1, 0), (22, 1)}
 
 
 CITING_SAM = refused("case.not_found", AccessDenied(RECORD, PIA, BEN, "south", "TREAT", SAM))
