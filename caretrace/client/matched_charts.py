@@ -10,19 +10,21 @@ from collections.abc import Callable
 from caretrace.answers.emergency import LinkedFiles
 from caretrace.answers.gaps import RecordGap
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.lookup import call_operation
+from caretrace.client.passes import sign_pass
 from caretrace.client.record_lists import RecordListing
 from caretrace.client.session import Session
-from caretrace.operations.operation import OfPatient
+from caretrace.client.wallet import Key
 from caretrace.operations.worklist import MATCHED_CHARTS
 
 _LINKED = "linked"
 
 
 def list_matched_charts(
-    session: Session, patient: str, list_chart: Callable[[str], RecordListing]
+    session: Session, patient: str, list_chart: Callable[[str], RecordListing], reader: Key | None = None
 ) -> dict[str, RecordListing]:
     """Return the listing of a chart and of each of its matches, by DID. A chart that is refused is a gap.
+
+    On the node's socket, other hospitals name their matches only for a ``reader``.
 
     Raises:
         CareTraceError: all are refused, or a request fails.
@@ -38,7 +40,7 @@ def list_matched_charts(
                 raise
             refusals[chart] = error
         is_linked = chart in refusals or any(each.cause == _LINKED for each in listings[chart].gaps)
-        return fetch_matches(session, chart) if is_linked else LinkedFiles(linked=[], unanswered=[])
+        return fetch_matches(session, chart, reader) if is_linked else LinkedFiles(linked=[], unanswered=[])
 
     matches = {patient: list_with_matches(patient)}
     matches |= {each.patient: list_with_matches(each.patient) for each in matches[patient].linked}
@@ -59,10 +61,11 @@ def not_permitted_gap(member: str) -> RecordGap:
     return RecordGap(member=member, cause="not_permitted", types=[])
 
 
-def fetch_matches(session: Session, chart: str) -> LinkedFiles:
+def fetch_matches(session: Session, chart: str, reader: Key | None = None) -> LinkedFiles:
     """Return a chart's matches. Patients and delegates get none."""
+    query = {"pass": sign_pass(session, reader, chart)} if reader and not session.caller else {}
     try:
-        return call_operation(session, MATCHED_CHARTS, OfPatient(chart))[0]
+        return session.node.get(MATCHED_CHARTS.path(), LinkedFiles, patient=chart, **query)
     except CareTraceError as error:
         if error.exit_code != Exit.REFUSED:
             raise

@@ -109,7 +109,7 @@ class _ChartLister:
             return list_with_activated(session, patient, self._list_chart)
         # On its socket, the node cannot tell a patient or a delegate from its operator.
         if session.caller or fetch_person(session, reader, only_keys=True).kind == "practitioner":
-            return list_matched_charts(session, patient, self._list_permitted)
+            return list_matched_charts(session, patient, self._list_permitted, self._key)
         return {patient: self._list_chart(patient)}
 
     def _list_chart(self, chart: str, **options: str) -> RecordListing:

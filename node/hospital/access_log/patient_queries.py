@@ -185,6 +185,14 @@ class PatientLogService:
 
     def patient_of(self, signed_pass: str, member: str) -> bytes | None:
         """Return the patient whose entries a member may fetch with a pass; None if the pass is not valid for it now."""
+        if (named := self.verify_pass(signed_pass, member)) is None:
+            return None
+        patient, signer = named
+        now_s = self._context.wall_ms() // 1000
+        return patient if may_read_as_patient_or_delegate(self._context.state, patient, signer, now_s) else None
+
+    def verify_pass(self, signed_pass: str, member: str) -> tuple[bytes, bytes] | None:
+        """Return the patient and the signer of a current pass for a member, whatever the signer may do; or None."""
         try:
             patient_did, signer_did, until, signature = signed_pass.split(".")
             patient = parse_did(patient_did)
@@ -197,7 +205,7 @@ class PatientLogService:
             verify_signature(person.signing_key, message, bytes.fromhex(signature))
         except (ValueError, DidError, SignatureError):
             return None
-        return patient if may_read_as_patient_or_delegate(self._context.state, patient, signer, now_s) else None
+        return patient, signer
 
     def charts_opened_by(self, signed_pass: str, member: str) -> tuple[bytes, ...]:
         """Return the unclaimed charts whose accesses a pass shows too. A delegate's pass shows none. This blocks."""

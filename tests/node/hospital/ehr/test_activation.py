@@ -1,11 +1,16 @@
 """A patient adds her chart at another hospital to her account with a code. A wrong match gives nobody a chart."""
 
 from unittest.mock import AsyncMock, Mock
+from urllib.parse import urlencode
 
+import msgspec
 import pytest
+import trio
 from msgspec.structs import replace
 
-from caretrace.keys.did import encode_did
+from caretrace.client.matched_charts import list_matched_charts
+from caretrace.client.record_lists import RecordListing
+from caretrace.keys.did import encode_did, parse_did
 from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.consent import EndExclusion, Exclude, Grant, Provision, Revoke
 from caretrace.protocol.ids import IdKind
@@ -412,6 +417,45 @@ async def test_a_third_hospitals_socket_names_the_activated_chart_and_who_may_kn
     assert [each["patient"] for each in at_east["linked"]] == [encode_did(south.chart("901"))]
     assert at_north["linked"] == at_east["linked"]
     assert (at_north["unanswered"], at_east["unanswered"]) == ([], ["north"])
+
+
+async def listed_on_socket(site, patient, reader, signer=None):
+    """The charts that an export for a reader covers on a node's socket, and the hospitals with the gap ``linked``."""
+
+    def get(path, answer, **query):
+        return msgspec.convert(trio.from_thread.run(site.desk, f"{path}?{urlencode(query)}"), answer)
+
+    def list_chart(chart):
+        return RecordListing([], trio.from_thread.run(site.node.chart_gaps.find, parse_did(chart)).gaps, [], False)
+
+    status = Mock(chain_id=site.region.chain.genesis.chain_id.hex(), member=site.name)
+    session = Mock(caller=None, status=status, node=Mock(get=get), open=lambda _: {"signing": (signer or reader).seed})
+    await site.region.settle()
+    asked = (session, encode_did(patient.key), list_chart, Mock(did=reader.key))
+    listings = await trio.to_thread.run_sync(list_matched_charts, *asked)
+    gaps = {gap.member for each in listings.values() for gap in each.gaps if gap.cause == "linked"}
+    return {*map(parse_did, listings)}, gaps
+
+
+@in_region
+async def test_an_export_of_both_charts_on_a_third_hospitals_socket_has_no_gap_for_its_own_clinician(north, south):
+    ada, _, _ = await with_copied_consent(north, south)
+    east = Site(north.region, "east", "2.999.3")
+    both = {ada.key, south.chart("901")}
+
+    assert await listed_on_socket(east, ada, OLA) == (both, set())
+    assert await listed_on_socket(east, ada, ELI) == (both, {"north", "south"})
+    assert await listed_on_socket(east, ada, OLA, signer=ELI) == (both, {"north", "south"})
+
+
+@in_region
+async def test_that_export_keeps_the_gap_for_a_chart_that_only_her_other_chart_matches(north, south):
+    ada, _, _ = await with_copied_consent(north, south)
+    east, west = Site(north.region, "east", "2.999.3"), Site(north.region, "west", "2.999.4")
+    west.start(discovery_partners=("south",))
+    await west.admit("401", "Ada Berg", national="X123")
+
+    assert await listed_on_socket(east, ada, OLA) == ({ada.key, south.chart("901")}, {"south"})
 
 
 @in_region
