@@ -215,7 +215,7 @@ def printed(phone: Browser) -> str:
 def see_the_printout(phone: Browser) -> None:
     paper = printed(phone)
 
-    shown = (*PEOPLE, SAID, "The list of", "refused", "Blocked somebody", "hospital has declared")
+    shown = (*PEOPLE, SAID, "The list of", "refused", f"Blocked {BEN}", "hospital has declared")
     times = ("11:50 PM", "12:10 AM", "12:20 AM", "Lab results")
     assert [each for each in (*shown, *times) if each not in paper] == [], paper
     assert SEALED.search(paper)

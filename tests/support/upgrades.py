@@ -11,6 +11,10 @@ NOTICE_S = 20
 NOTICES = (f"{NOTICE_S}s", "80s", "5m")
 
 
+def vote(network: RunningNetwork, member: str, proposal: str) -> Json:
+    return network.ask("members", "vote", proposal, "--key", cold_key(network, member), "--node", member)
+
+
 def accept_upgrade(
     network: RunningNetwork, version: int, proposer: str, *voters: str, notices: Sequence[str] = NOTICES
 ) -> Json:
@@ -19,9 +23,10 @@ def accept_upgrade(
         propose = ("members", "propose", "upgrade", str(version), "--at", notice, "--key", cold_key(network, proposer))
         proposed = network.ask(*propose, "--node", proposer)
         for voter in voters:
-            vote = ("members", "vote", proposed["proposal"], "--key", cold_key(network, voter), "--node", voter)
-            decision = network.ask(*vote)["decision"]
-        assert decision == "accepted"
+            voted = vote(network, voter, proposed["proposal"])
+        if voted.get("undecided"):  # Of three missing versions, a voter has proposed one.
+            voted = vote(network, proposer, proposed["proposal"])
+        assert voted["decision"] == "accepted"
         protocol = network.status(proposer)["protocol"]
         if "upgrade" in protocol or protocol["version"] == version:
             break  # Else the machine was so slow that the time had come before the last vote.
