@@ -23,7 +23,7 @@ import msgspec
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.locator import pid_holding_lock
 from caretrace.hosts import is_loopback
-from caretrace.keys.hardware_token import TokenError, TokenUri, is_token_uri
+from caretrace.keys.hardware_token import TokenError, TokenKey, TokenUri, is_token_uri
 from caretrace.keys.keyfile import KeyFile, create_key_file, ensure_organisation_key, load_key_file, new_node_keys
 from caretrace.keys.private_file import sync_folder, user_name_of_uid, write_private
 from caretrace.protocol.codec import MemberName
@@ -254,7 +254,12 @@ def create_home(settings: NewHomeSettings) -> MemberCard:
         if is_new_file:
             undo.callback(place.unlink)
         undo.callback(_remove_home, home, keep_folder=home.path.exists())
-        card = _fill_home(settings, config, load_key_file(place).public["organisation"])
+        organisation = load_key_file(place).public["organisation"]
+        node_keys = new_node_keys(settings.token)
+        home.path.mkdir(mode=0o700, parents=True, exist_ok=True)
+        # The package has created the folder for the service's user.
+        with run_as_home_owner(home.path):
+            card = _fill_home(settings, config, organisation, node_keys)
         if is_new_file:
             write_private(card_path_beside_key(place), _card_text(card), replace=True)
         undo.pop_all()
@@ -339,11 +344,12 @@ def update_card_addresses(home: Home, addresses: tuple[str, ...]) -> None:
             write_private(path, _card_text(card), replace=True)
 
 
-def _fill_home(wanted: NewHomeSettings, config: str, organisation: bytes) -> MemberCard:
+def _fill_home(
+    wanted: NewHomeSettings, config: str, organisation: bytes, keys: Mapping[str, bytes | TokenKey]
+) -> MemberCard:
     home = wanted.home
-    home.path.mkdir(mode=0o700, parents=True, exist_ok=True)
     home.key_file.parent.mkdir(mode=0o700)
-    node_keys = create_key_file(home.key_file, "node", new_node_keys(wanted.token), wanted.passphrase).public
+    node_keys = create_key_file(home.key_file, "node", keys, wanted.passphrase).public
     card = MemberCard(
         schema="caretrace.card/1",
         name=wanted.name,
