@@ -52,6 +52,6 @@ def test_a_planted_fault_is_found(monkeypatch: pytest.MonkeyPatch, plant, words:
     plant(monkeypatch)
 
     with pytest.raises(ExceptionGroup) as failed:
-        live(2, [[Decade.merge]], version=3)
+        live(0, [[Decade.merge]], version=3)
 
     assert words in first_cause(failed.value)
