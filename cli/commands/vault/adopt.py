@@ -86,6 +86,8 @@ def take_over_member_backup(
         )
     vote = f"caretrace members propose succeed {adopted.member} {config.name} --key {config.name}-organisation.key"
     words = f"It has every write of {adopted.member} up to {adopted.point.until}.\n"
+    if adopted.point.gap:
+        words += f"If {adopted.member} has worked after that, THERE IS A GAP: {adopted.point.gap}.\n"
     words += f"Restart the node, unless you have done so since an earlier adoption from {adopted.member}.\n"
     words += f"It imports the backup once the members have accepted. If it is not proposed yet: {vote}\n"
     words += "After the vote, check it: caretrace vault verify"

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from tests.support.documented_commands import Reader, commands_of
+from tests.support.documented_commands import Reader, commands_of, type_in_a_terminal
 from tests.support.patience import until
 from tests.support.running_network import RunningNetwork, installed_program, running_network
 from tests.support.source_tree import ROOT
@@ -99,6 +99,12 @@ def test_east_uses_nothing_of_an_adopted_backup_before_the_vote(merger: Merger) 
 
     until(lambda: "waits for the vote" in str(merger.network.status("east")["conditions"]))
     assert "Weiss" not in merger.network.run("patient", "find", "4712", "--node", "east").stdout
+
+
+def test_an_adoption_says_why_later_writes_may_be_missing(merger: Merger) -> None:
+    adopted = type_in_a_terminal(merger.network, PARTS["Move the contents"][2])
+
+    assert "THERE IS A GAP: this backup has no journal" in adopted.stdout
 
 
 def test_a_patient_who_has_excluded_east_is_told_before_the_vote_ends(merger: Merger) -> None:
