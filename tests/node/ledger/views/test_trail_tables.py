@@ -49,7 +49,7 @@ from node.ledger.contracts.entries import (
 from node.ledger.contracts.people import CLAIMS
 from node.ledger.contracts.signers import KEY_OWNERS, ReplacementKeyOwnerEntry
 from node.ledger.views.rendering import format_id, format_time_ms
-from node.ledger.views.trail import show_member_removal, trail_outcomes
+from node.ledger.views.trail import network_audit_trail, show_member_removal, trail_outcomes
 from storage.database import HistoryIncompleteError
 from tests.support.given_outcomes import ACCESS, PERMITTED, GivenLedger, done, read, reads, refused, transaction_id
 from tests.support.given_state import (
@@ -140,6 +140,7 @@ REPORTED_OF_SAM = done(read(patient=SAM, record=OTHER), OutageNoted(CASE, 1000, 
     {
         "the period of the claim": ({"until_ms": 1000}, [1, 3, 4, 7]),
         "its next page": ({"until_ms": 1000, "after": 3}, [4, 7]),
+        "its earlier page": ({"until_ms": 1000, "before_ms": 5000}, [1, 3, 4]),
         "the period of a report": ({"from_ms": 4000, "until_ms": 5000}, [4, 5]),
         "by block time": ({"until_ms": 1000, "only_by_block_time": True}, [1]),
     },
@@ -151,8 +152,21 @@ def test_a_read_without_a_quorum_is_in_the_periods_of_its_claim_and_its_report(s
     assert heights_of(GivenLedger(given(), *steps), **selection) == heights
 
 
+@table(
+    "selection, heights",
+    {
+        "the period of the claim": ({"until_ms": 1000}, [1, 3, 3]),
+        "by block time": ({"until_ms": 1000, "only_by_block_time": True}, [1]),
+    },
+)
+def test_the_networks_trail_has_only_the_reports_of_a_later_block(selection, heights):
+    ledger = GivenLedger(given(PERMITTED), GRANTED, GRANTED, [REPORTED_OF_SAM, GRANTED, REPORTED])
+
+    assert [height for height, _ in network_audit_trail(ledger, ledger.height, **selection)] == heights
+
+
 def test_a_trail_reads_none_of_the_reports_about_other_patients():
-    ledger = GivenLedger(given(), GRANTED, *20 * [REPORTED_OF_SAM], [REPORTED_OF_SAM, REPORTED])
+    ledger = GivenLedger(given(), GRANTED, *20 * [REPORTED_OF_SAM], [REPORTED_OF_SAM, REPORTED], GRANTED)
 
     with patch.object(ledger, "outcome", wraps=ledger.outcome) as outcome:
         assert heights_of(ledger, until_ms=1000) == [1, 22]

@@ -270,9 +270,17 @@ def test_the_audit_of_the_network_can_begin_with_the_newest_block():
     assert [height for height, _ in network_audit_trail(ledger, ledger.height, is_newest_first=True)] == [2, 1]
 
 
-@table("viewer, is_named", {"the operator": (None, True), "the researcher's hospital": (LedgerViewer("south"), False)})
-def test_whom_the_audit_of_the_network_tells_the_patient_of_an_export(viewer, is_named):
-    ledger = GivenLedger(given(study()), done(replace(PULLED, pages=0)))
+@table(
+    "viewer, pages, is_named",
+    {
+        "the operator": (None, 0, True),
+        "her own hospital": (LedgerViewer("north"), 0, True),
+        "the researcher's hospital": (LedgerViewer("south"), 0, False),
+        "nobody, for a page of participants": (None, 1, False),
+    },
+)
+def test_whom_the_audit_of_the_network_tells_the_patient_of_an_export(viewer, pages, is_named):
+    ledger = GivenLedger(given(study()), done(replace(PULLED, pages=pages)))
 
     ((_, entry),) = network_audit_trail(ledger, ledger.height, viewer=viewer)
 
