@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from caretrace.protocol.access import DiscloseRecords, RecordsDisclosed
+from caretrace.protocol.codec import encode
 from caretrace.protocol.emergency import OpenEmergencyByLogin, SealedWords
 from caretrace.protocol.outage import encode_request
 from caretrace.protocol.people import RotateKey
@@ -16,6 +17,7 @@ from node.hospital.records.release import outage
 from node.hospital.records.release.fetcher import CustodianUnreachableError
 from node.hospital.records.release.outage import FRESH_S
 from node.hospital.records.release.read_messages import DisclosureRequest, RecordKeysRequest
+from node.hospital.records.search.record_search import RecordRelevanceRequest
 from node.hospital.vault.errors import VaultFullError
 from node.hospital.vault.tables import StoredTable
 from node.ledger.contracts.emergency import CASES
@@ -163,3 +165,9 @@ async def test_a_block_ends_what_the_outage_has_opened(world: Outage) -> None:
     assert await world.refusal(world.request()) == "outage.none"
     world.chain.is_in_outage = True
     assert await world.refusal(world.request()) == "case.over"
+
+
+async def test_a_holder_survives_a_request_that_names_a_patient_as_its_reader(world: Outage, autojump_clock) -> None:
+    request = RecordRelevanceRequest(PIA.key, PIA.key, world.chain.kept.head.height, (world.record,))
+
+    assert await world.north.record_search.on_status_request("north", encode(request)) == encode(None)
