@@ -28,6 +28,7 @@ _EXPIRY = re.compile(r"[0-9]{1,2}[./-]20[0-9]{2}")
 _SPREADSHEET_ERROR = re.compile(r"#\S+[!?]|#N/?[AV]|#{2,}|Err:[0-9]+")
 _RANGE = re.compile(r"([A-Za-z]+|[0-9A-Za-z]{3})[0-9A-Za-z]*[0-9][A-Za-z]?(?:[-/]|\.{2,3})\1[0-9A-Za-z]+")
 """Two lots that begin alike, such as ``A17-A19`` or ``230415/230416``."""
+_RANGE_IN_WORDS = re.compile(" (?:to|-) ")
 _TWO_NUMBERS = re.compile(r"([A-Za-z]+)(?P<first>[1-9][0-9]*)-\1(?P<second>0[0-9]+)")
 _SUFFIX = re.compile(r"[0-9]{1,3}|[0-9]{1,2}[./-][0-9]{2}|\(.*\)")
 """What follows a lot as its second part, a count or a date."""
@@ -160,16 +161,17 @@ def _read_table(table: Table, gtin: str) -> LotList:
 
 
 def _names_lots(cell: str) -> bool:
-    """Tell whether a cell is like ``Lots: A17``."""
-    title, _, lots = cell.partition(":")
-    return column_meaning(title) == "lot" and any(map(str.isdigit, lots))
+    """Tell whether a cell is like ``Lot number: see A17`` or ``Recalled lot A17``."""
+    title, _, rest = cell.partition(":")
+    titled = [(title, rest), *pairwise(cell.replace(":", " ").split())]
+    return any(column_meaning(name) == "lot" and any(map(str.isdigit, lots)) for name, lots in titled)
 
 
 def _may_be_lots(line: str) -> bool:
     try:
         return any(map(str.isdigit, line)) and bool([*_lots_in(clean_cell(line), is_cell=True)])
-    except LotListError:
-        return False
+    except LotListError as error:
+        return error.code == "lots.not_a_lot" and _may_be_range(_RANGE_IN_WORDS.sub("-", line.strip()))
 
 
 def _gtin(cell: str) -> str:
