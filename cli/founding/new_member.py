@@ -28,6 +28,7 @@ from cli.home import (
     format_home_option,
     is_key_at_hand,
     listen_addresses_for,
+    refuse_root_in_others_home,
     require_member_name,
     require_same_home,
     save_settings,
@@ -148,6 +149,7 @@ class JoiningMember:
             if not os.path.lexists(link := default_node_home()) and os.access(link.parent, os.W_OK):
                 link.symlink_to(self.home.path)
             return
+        refuse_root_in_others_home(self.home.path)
         BackgroundProcess.of_node(self.home).restart(node_arguments(self.home, self.passphrase_file))
 
     def wait_until_responding(self) -> None:

@@ -275,8 +275,9 @@ def prepare_keys_and_card(home: Home, name: str, passphrases: CliPassphraseSourc
         # These came with the backup. The lost machine may have voted with them since.
         pending = load_key_file(home.next_key_file)
         (secrets,), passphrase = passphrases.open_together([pending], f"the node {name}")
-        _retire_encryption_key(home, pending, secrets["encryption"], passphrase)
-        home.next_key_file.unlink()
+        with run_as_home_owner(home.path):
+            _retire_encryption_key(home, pending, secrets["encryption"], passphrase)
+            home.next_key_file.unlink()
     fresh = _fresh_keys(home, name, _KINDS, passphrases, token)
     with run_as_home_owner(home.path):
         write_card_with_keys(home, fresh, home.next_card_file)
