@@ -295,6 +295,7 @@ async def correct_birth_date(s: Scene) -> None:
 async def show_code(s: Scene) -> None:
     """At the desk of {s.at}, {s.person} shows the code of her chart at {s.person.home}"""
     await s.desk(f"patient name {name_options(s.person, s.at)} --patient {s.key.did}")
+    s.person.showed_code_at.add(s.at)
 
 
 @event(when=_is_in_bed, weight=12)

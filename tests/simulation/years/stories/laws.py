@@ -7,7 +7,7 @@ from itertools import product
 from typing import NamedTuple
 
 from tests.simulation.years.stories.model import KINDS, WARDS, Asker, Fact, Person, Version, World
-from tests.simulation.years.stories.obstacles import obstacles_behind_gap, obstacles_to_chart, obstacles_to_fact
+from tests.simulation.years.stories.obstacles import DOUBTS, obstacles_behind_gap, obstacles_to_chart, obstacles_to_fact
 
 LAWS = {
     1: "the right person",
@@ -235,7 +235,9 @@ class Judge:
         if person.why_closed(answer.asker, fact, fact.now):
             self.decisions[2] += 1
         elif person.is_open(answer.asker, fact) and not answer.withholds(fact):
-            self.missed += [fact] * (fact.now.marker not in current)
+            # What is withheld in doubt is not lost. Law 6 asks for the cause of the doubt.
+            is_doubted = any(gap.cause in DOUBTS for gap in answer.gaps)
+            self.missed += [fact] * (fact.now.marker not in current and not is_doubted)
             is_explained = (fact.hospital, fact.kind) in answer.unread or answer.shows_one_of(answer.may_show(fact))
             lacks = f"{answer.asker.value} does not get {person}'s {fact} of {fact.hospital} through {answer.way}"
             self.require(is_explained, 11 if fact.comment else 4, answer.way, f"{lacks}, and is not told")

@@ -195,6 +195,7 @@ class Person:
     has_recovered_key: bool = False
     impostor: Key | None = None
 
+    showed_code_at: set[str] = field(default_factory=set)
     acquainted: set[frozenset[str]] = field(default_factory=set)
     """The pairs of hospitals that a link or a search has told of each other's charts."""
     have_asked_partners: set[str] = field(default_factory=set)

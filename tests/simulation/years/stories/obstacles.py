@@ -101,7 +101,9 @@ def _is_topic_told(world: World, fact: Fact) -> bool:
 
 
 def _has_unreadable_topic(person: Person, fact: Fact, asker: Asker) -> bool:
-    if fact.hospital == person.home or not person.exclusions_reach(fact.hospital):
+    # Her code joins that hospital's chart, and so its matches too, to the chart with the exclusions.
+    is_joined = any(at == fact.hospital or {at, fact.hospital} in person.acquainted for at in person.showed_code_at)
+    if fact.hospital == person.home or not (is_joined or person.exclusions_reach(fact.hospital)):
         return False
     topics = [each for each in person.exclusions if each.label]
     if asker is Asker.RESCUER:
