@@ -280,6 +280,8 @@ CATEGORY_OF = {
 """The categories that stand for a type. Results may have any other category too."""
 LETTERS = frozenset({"document", "note"})
 """The categories of letters."""
+JOINT_SEARCHES_MAX = 16
+"""How many searches in one chart share a request, to their node or to a custodian."""
 SECTION_TEXTS = "urn:caretrace:section-texts"
 """As a search's category, it asks the custodians for the excerpts of all sections but the lists."""
 

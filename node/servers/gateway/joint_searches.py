@@ -24,9 +24,9 @@ from typing import Generic, TypeVar
 import trio
 from msgspec.structs import replace
 
+from node.formats.fhir.search import JOINT_SEARCHES_MAX
 from node.hospital.member.batching import run_concurrently
 from node.hospital.sso.schemas import (
-    JOINT_SEARCHES_MAX,
     CandidateRequest,
     Candidates,
     JointCandidateRequest,

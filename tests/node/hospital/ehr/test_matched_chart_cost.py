@@ -11,6 +11,7 @@ import trio
 
 from caretrace.keys.did import encode_did
 from node.hospital.member.batching import run_concurrently
+from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.member.shared_lookups import SharedLookups
 from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.records.release.policy_factory import ReleasePolicyFactory
@@ -174,9 +175,28 @@ async def test_a_summary_lists_no_result_of_a_report_twice_and_asks_once_whether
     (sodium,) = (each for each in resources if "valueQuantity" in each)
     assert [each["reference"] for each in report["result"]] == [f"Observation/{sodium['id']}"]
     # One listing is for the types, and one for the senders' own texts.
-    expected = {"POST /joint-candidates": 2, "POST /candidates": 0, "POST /readings": 1, "custody.search": 19}
+    expected = {"POST /joint-candidates": 2, "POST /candidates": 0, "POST /readings": 1, "custody.searches": 2}
     assert among(counts, expected) == expected
-    assert loads.call_count <= 50  # With a check for each empty search, there are over 60.
+    assert not counts["custody.search"]
+    assert loads.call_count <= 20  # With one for each search, there are over 40.
+
+
+@pytest.mark.slow
+@in_region
+async def test_a_custodian_that_knows_no_joint_searches_is_asked_for_each_by_itself(north, south):
+    gateway = await gateway_after_a_first_search(north, south)
+    request = DirectPeers.request
+
+    async def as_the_previous_release(self, member, service, *rest):
+        if service == "custody.searches":
+            raise PeerUnreachableError("no such service")
+        return await request(self, member, service, *rest)
+
+    with patch.object(DirectPeers, "request", as_the_previous_release), counting_requests() as counts:
+        responses = await search_at_once(gateway, south, "Condition?", "Observation?")
+
+    assert [*map(types_in, responses)] == [["Condition"], ["Observation"]]
+    assert (counts["custody.searches"], counts["custody.search"]) == (1, 2)
 
 
 @pytest.mark.slow

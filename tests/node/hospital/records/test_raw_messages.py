@@ -77,7 +77,7 @@ async def test_a_list_has_no_message_that_its_reader_cannot_open(town, tmp_path)
 
 async def test_a_message_is_a_gap_if_its_custodian_does_not_say_that_the_search_has_all_its_facts(town, monkeypatch):
     await town.ingest(MESSAGE)
-    monkeypatch.setattr(RecordSearchService, "_of_peer", AsyncMock(return_value=None))
+    monkeypatch.setattr(RecordSearchService, "_checked", AsyncMock(return_value=None))
 
     assert await town.search("AllergyIntolerance") == ["Penicillin", "gap"]
 

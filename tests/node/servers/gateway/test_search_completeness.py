@@ -53,7 +53,7 @@ def any_custodian(request, monkeypatch):
         await trio.lowlevel.checkpoint()
 
     if request.param.endswith("not"):
-        monkeypatch.setattr(RecordSearchService, "_of_peer", silent)
+        monkeypatch.setattr(RecordSearchService, "_checked", silent)
 
 
 async def test_each_type_of_clinical_fact_is_found_by_code_and_date_and_read(north, south):

@@ -165,12 +165,12 @@ async def test_the_next_page_has_the_records_that_another_custodian_has_pushed_o
     catalogue = nodes["north"].record_search
     asked = []
     own = RecordSearchService._own
-    catalogue._own = lambda *given: (asked.append(given), own(catalogue, *given))[1]
+    catalogue._own = lambda *given, policies: (asked.append((*given, policies)), own(catalogue, *given, policies))[1]
     await south.ask("ito", "GET", f"/Observation?patient={DID['value']}&_sort=date&_count=8")
-    request, timing = asked[0]
-    first = own(catalogue, request, timing)
+    request, timing, policies = asked[0]
+    first = own(catalogue, request, timing, policies)
 
     after = (first[1].position, first[1].record)
-    second = own(catalogue, replace(request, after=after), timing)
+    second = own(catalogue, replace(request, after=after), timing, policies)
 
     assert [each.record for each in second] == records[2:11]

@@ -3,12 +3,14 @@
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from caretrace.keys.did import parse_did
 from caretrace.protocol.codec import encode, parse_typed_id
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.records.search import record_search
 from node.hospital.records.search.record_search import (
+    JOINT_SEARCH_SERVICE,
     RELEVANCE_SERVICE,
     SEARCH_ANSWER,
     RecordRelevanceRequest,
@@ -279,34 +281,40 @@ async def test_a_custodian_tells_dates_only_to_the_readers_hospital_once_the_tra
     consent = chain.grant(PIA, OF_SOUTH)
     await south.ask("ito", "GET", f"/Consent?patient={DID['value']}&status=active", 403)
     reader = parse_did((await south.ask("ito", "GET", "/Practitioner/17"))["identifier"][0]["value"])
-    request = encode(
-        RecordSearchRequest(
-            patient=PIA.key,
-            reader=reader,
-            height=chain.ledger.head.height,
-            kind="Observation",
-            category="",
-            records=(),
-            dates=(),
-            order="-date",
-            after=None,
-            limit=10,
-        )
+    search = RecordSearchRequest(
+        patient=PIA.key,
+        reader=reader,
+        height=chain.ledger.head.height,
+        kind="Observation",
+        category="",
+        records=(),
+        dates=(),
+        order="-date",
+        after=None,
+        limit=10,
     )
+    custodian = nodes["north"].record_search
     monkeypatch.setattr(record_search, "REQUEST_TIMEOUT_S", 0.01)
 
-    async def told(peer: str, payload: bytes = request) -> int | None:
-        answer = SEARCH_ANSWER.decode(await nodes["north"].record_search.on_request(peer, payload))
+    async def jointly(peer: str, payload: bytes) -> tuple:
+        return JOINT_SEARCH_SERVICE.response_codec.decode(await custodian.on_joint_request(peer, payload))
+
+    async def told(peer: str, end: int | None = None) -> int | None:
+        answer = SEARCH_ANSWER.decode(await custodian.on_request(peer, encode(search)[:end]))
+        assert await jointly(peer, encode([[search, search]])[:end]) == (() if answer is None else (answer, answer))
         return None if answer is None else len(answer)
 
     unnoted = await told("south")
     await values(south)
     noted = await told("south")
     to_another = await told("west")
-    malformed = await told("south", request[:-1])
+    malformed = await told("south", -1)
+    others = [replace(search, patient=reader), replace(search, reader=PIA.key), replace(search, height=1)]
+    behind_a_permitted_one = [await jointly("south", encode([[search, other]])) for other in others]
     chain.revoke(PIA, consent)
 
     assert (unnoted, noted, to_another, malformed, await told("south")) == (None, 1, None, None, 0)
+    assert behind_a_permitted_one == [(), (), ()]
 
 
 async def test_a_custodian_names_paperwork_only_to_the_readers_hospital_once_the_trail_shows_the_look(
