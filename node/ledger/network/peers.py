@@ -177,7 +177,7 @@ class NetworkLimits:
     """Messages read from one peer; if it sends more, this node stops reading and the peer has to wait."""
 
     request_streams_max: int = 32
-    """Our simultaneous requests to one peer; one chart takes about 20. A peer may have twice as many with us."""
+    """Our simultaneous requests to one peer; a chart takes up to about 20. A peer may have twice as many with us."""
     request_bytes_max: int = 64 * MIB
     """One peer's unanswered requests together. The stream that exceeds this is reset."""
     response_bytes_max: int = 160 * MIB

@@ -11,10 +11,11 @@ import trio
 
 from caretrace.keys.did import encode_did
 from node.hospital.member.batching import run_concurrently
-from node.hospital.member.custodian import PeerUnreachableError
+from node.hospital.member.custodian import PeerLacksServiceError, PeerUnreachableError
 from node.hospital.member.shared_lookups import SharedLookups
 from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.records.release.policy_factory import ReleasePolicyFactory
+from node.hospital.records.search.record_search import REQUEST_TIMEOUT_S
 from node.servers.api.responses import ProblemError
 from node.servers.gateway import joint_searches
 from node.servers.gateway.token_socket import ConnectionPool
@@ -182,17 +183,19 @@ async def test_a_summary_lists_no_result_of_a_report_twice_and_asks_once_whether
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("failure", [PeerLacksServiceError("no such service"), PeerUnreachableError("too slow")])
 @in_region
-async def test_a_custodian_that_knows_no_joint_searches_is_asked_for_each_by_itself(north, south):
+async def test_a_custodian_that_does_not_answer_joint_searches_is_asked_for_each_in_time(north, south, failure):
     gateway = await gateway_after_a_first_search(north, south)
     request = DirectPeers.request
 
-    async def as_the_previous_release(self, member, service, *rest):
+    async def fail_jointly(self, member, service, payload, timeout_s):
         if service == "custody.searches":
-            raise PeerUnreachableError("no such service")
-        return await request(self, member, service, *rest)
+            assert timeout_s <= REQUEST_TIMEOUT_S / 2
+            raise failure
+        return await request(self, member, service, payload, timeout_s)
 
-    with patch.object(DirectPeers, "request", as_the_previous_release), counting_requests() as counts:
+    with patch.object(DirectPeers, "request", fail_jointly), counting_requests() as counts:
         responses = await search_at_once(gateway, south, "Condition?", "Observation?")
 
     assert [*map(types_in, responses)] == [["Condition"], ["Observation"]]
