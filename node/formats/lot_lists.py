@@ -28,6 +28,8 @@ _EXPIRY = re.compile(r"[0-9]{1,2}[./-]20[0-9]{2}")
 _SPREADSHEET_ERROR = re.compile(r"#\S+[!?]|#N/?[AV]|#{2,}|Err:[0-9]+")
 _RANGE = re.compile(r"([A-Za-z]+|[0-9A-Za-z]{3})[0-9A-Za-z]*[0-9][A-Za-z]?(?:[-/]|\.{2,3})\1[0-9A-Za-z]+")
 """Two lots that begin alike, such as ``A17-A19`` or ``230415/230416``."""
+_RANGE_CHARS_MAX = 64
+"""Longer than two lots. The pattern's time grows with the square of a text's length."""
 _RANGE_IN_WORDS = re.compile(" (?:to|-) ")
 _TWO_NUMBERS = re.compile(r"([A-Za-z]+)(?P<first>[1-9][0-9]*)-\1(?P<second>0[0-9]+)")
 _SUFFIX = re.compile(r"[0-9]{1,3}|[0-9]{1,2}[./-][0-9]{2}|\(.*\)")
@@ -161,9 +163,11 @@ def _read_table(table: Table, gtin: str) -> LotList:
 
 
 def _names_lots(cell: str) -> bool:
-    """Tell whether a cell is like ``Lot number: see A17`` or ``Recalled lot A17``."""
+    """Tell whether a cell is like ``Lot number: see A17``, ``Recalled lot A17`` or ``Lot No. A17``."""
     title, _, rest = cell.partition(":")
-    titled = [(title, rest), *pairwise(cell.replace(":", " ").split())]
+    words = cell.replace(":", " ").split()
+    names_of_two_words = map(" ".join, pairwise(words))
+    titled = [(title, rest), *pairwise(words), *zip(names_of_two_words, words[2:], strict=False)]
     return any(column_meaning(name) == "lot" and any(map(str.isdigit, lots)) for name, lots in titled)
 
 
@@ -171,7 +175,8 @@ def _may_be_lots(line: str) -> bool:
     try:
         return any(map(str.isdigit, line)) and bool([*_lots_in(clean_cell(line), is_cell=True)])
     except LotListError as error:
-        return error.code == "lots.not_a_lot" and _may_be_range(_RANGE_IN_WORDS.sub("-", line.strip()))
+        parts = (_RANGE_IN_WORDS.sub("-", part.strip()) for part in _BETWEEN_LOTS.split(line))
+        return error.code == "lots.ambiguous" or (error.code == "lots.not_a_lot" and any(map(_may_be_range, parts)))
 
 
 def _gtin(cell: str) -> str:
@@ -213,6 +218,8 @@ def _lots_in(text: str, *, is_cell: bool) -> Iterator[str]:
 
 def _may_be_range(lot: str) -> bool:
     """Tell whether a word may name several lots. ``B23-B001`` does not: it would count down, in another format."""
+    if len(lot) > _RANGE_CHARS_MAX:
+        return False
     if numbers := _TWO_NUMBERS.fullmatch(lot):
         return len(numbers["first"]) == len(numbers["second"]) or int(numbers["first"]) < int(numbers["second"])
     return bool(_RANGE.fullmatch(lot))

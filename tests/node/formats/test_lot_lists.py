@@ -121,6 +121,13 @@ def test_the_refusal_of_a_workbook_names_its_cause(rows, code, value, monkeypatc
         (b"Lot A17;\nName;Lot\nJuice;B1\n", "lots.no_column"),
         (b"Juice;A17-A19\nName;Lot\nJuice;B1\n", "lots.no_column"),
         (b"A17 to A19\nLots\nB1\n", "lots.no_column"),
+        (b"A17-A19, A21\nLots\nB1\n", "lots.no_column"),
+        (b"Juice;A17-A19, A21\nName;Lot\nJuice;B1\n", "lots.no_column"),
+        (b"A17 (03/28)\nLots\nB1\n", "lots.no_column"),
+        (b"Lot No. A17;\nName;Lot\nJuice;B1\n", "lots.no_column"),
+        (b"Batch number A17;\nName;Lot\nJuice;B1\n", "lots.no_column"),
+        (b"Lot # A17;\nName;Lot\nJuice;B1\n", "lots.no_column"),
+        (b"Recalled lot number: A17;\nName;Lot\nJuice;B1\n", "lots.no_column"),
         (b'"Juice, 100 ml",A17\nName,Lot\nJuice,B1\n', "lots.no_column"),
         ("Lot\nA\u201317\n".encode("cp1252"), "lots.unreadable"),
     ],
@@ -136,3 +143,12 @@ def test_a_title_and_a_date_above_a_table_are_no_lots():
     table = b"D-17;Recall of 3 lots\nDate;2026-12-17\nName;Lot\nJuice;B1\n"
 
     assert read_lot_file(table, GTIN).lots == ["B1"]
+
+
+@pytest.mark.parametrize(
+    "title",
+    ["Recalls 2026-2027", "January 5, 2027", "Class 1", f"{'a' * 100_000}1", f"A{'1' * 5000}-A0{'1' * 5000}"],
+    ids=lambda title: title[:20],
+)
+def test_a_title_with_digits_is_no_lot(title):
+    assert read_lot_file(f"{title}\nLots\nB1\n".encode(), GTIN).lots == ["B1"]
