@@ -16,13 +16,22 @@ from starlette.responses import Response
 from typing_extensions import override
 
 from caretrace.answers.problem import Problem
+from caretrace.operations.operation import IDEMPOTENCY_HEADER
 from node.servers.api.examples import example_of
+from node.servers.api.idempotency import needs_row
 from node.servers.api.responses import FHIR_PATH, JSON_TYPE, MEDIA_TYPE, JsonResponse, ResponseSpec, fhir_response_spec
 from node.servers.api.routes import BodySpec, LazyRoute, Route
 
 Json = dict[str, Any]
 
 _BYTES = {"type": "string", "format": "binary"}
+_IDEMPOTENCY_KEY = {
+    "name": IDEMPOTENCY_HEADER,
+    "in": "header",
+    "required": False,
+    "schema": {"type": "string"},
+    "description": "A random text, such as a UUID. A repeat with the same key gets the first response.",
+}
 SECURITY_SCHEMES = {
     "signature": {
         "type": "apiKey",
@@ -51,6 +60,8 @@ def complete_openapi_document(app: FastAPI, document: Json, login: str) -> None:
             operation["responses"] = _responses(route, endpoint.endpoint, schemas)
             if route.body.media_type:
                 operation["requestBody"] = _request_body(route.body, schemas)
+            if needs_row(route):
+                operation.setdefault("parameters", []).append(_IDEMPOTENCY_KEY)
             if login:
                 operation["security"] = [] if route.anybody else [{login: []}]
     if not login:

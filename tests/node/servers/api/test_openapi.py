@@ -218,3 +218,12 @@ def test_each_example_works_when_it_is_pasted_into_a_shell(node: Document, tmp_p
             done = subprocess.run(shell, env=variables, cwd=tmp_path, capture_output=True, check=False)
             assert (done.returncode, b"caretrace-warning" in done.stdout) == (0, False), example
     assert len(examples) >= 20
+
+
+def test_an_operation_that_could_count_twice_names_the_idempotency_key(node: Document) -> None:
+    def takes_key(name: str) -> bool:
+        return "Idempotency-Key" in (each["name"] for each in node.operations[name].get("parameters", ()))
+
+    assert takes_key("POST /v1/records")
+    assert not takes_key("POST /v1/transactions")
+    assert not takes_key("GET /v1/status")
