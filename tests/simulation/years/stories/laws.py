@@ -236,7 +236,8 @@ class Judge:
             self.decisions[2] += 1
         elif person.is_open(answer.asker, fact) and not answer.withholds(fact):
             # What is withheld in doubt is not lost. Law 6 asks for the cause of the doubt.
-            is_doubted = any(gap.cause in DOUBTS for gap in answer.gaps)
+            has_doubt = any(gap.cause in DOUBTS and gap.hospital in ("", fact.hospital) for gap in answer.gaps)
+            is_doubted = has_doubt and fact.hospital not in self._world.broken_nodes
             self.missed += [fact] * (fact.now.marker not in current and not is_doubted)
             is_explained = (fact.hospital, fact.kind) in answer.unread or answer.shows_one_of(answer.may_show(fact))
             lacks = f"{answer.asker.value} does not get {person}'s {fact} of {fact.hospital} through {answer.way}"
