@@ -260,7 +260,8 @@ def running_network(
 
 
 def remove(network: RunningNetwork) -> None:
-    """End every process of a network, frozen ones too, and remove its folder."""
+    """End every process of a network, frozen ones too, and remove its folder. No response may have met a bug."""
+    logs = []
     if (network.folder / "testnet.json").exists():
         cluster = load_cluster(network.folder)
         stop_tour(cluster)
@@ -270,4 +271,6 @@ def remove(network: RunningNetwork) -> None:
                 os.kill(place.pid, signal.SIGKILL)
         until(lambda: not any(place.pid for place in cluster.nodes))
         stop_relay(cluster)
+        logs = [place.log_file.read_text(errors="replace") for place in cluster.nodes if place.log_file.is_file()]
     shutil.rmtree(network.folder, ignore_errors=True)
+    assert not [log for log in logs if "internal error in the response to" in log]
