@@ -12,8 +12,8 @@ Only members can connect. The handshake identifies a peer by the node key that i
 ``ConnectionAcceptor`` rejects everybody else. A *muxer* is such a connection, which carries many streams.
 
 Each error is either the peer's or ours. A handler raises ``PeerFaultError`` for something that no honest peer sends.
-The peer is then *dropped*: disconnected with the reason, and refused for a while. Any unexpected exception in a handler
-is our bug, and ends the node. The library would only log it, so ``_crash`` passes it to a task of our own.
+The peer is then *dropped*: disconnected with the reason, and refused for a while. Any other exception that leaves a
+handler is our bug, and ends the node. The library would only log it, so ``_crash`` passes it to a task of our own.
 
 Example: south publishes an invalid announcement, and east forwards it to this node. The topic's handler raises
 ``PeerFaultError``. This node does not forward the message, and drops south, whose signature it has. East stays

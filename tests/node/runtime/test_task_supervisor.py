@@ -42,7 +42,15 @@ async def test_an_error_of_the_ledger_still_ends_the_node() -> None:
     assert sustained.failed == []
 
 
-@pytest.mark.parametrize("bug", [KeyError("Ada"), ExceptionGroup("", [AssertionError("Ada")])])
+@pytest.mark.parametrize(
+    "bug",
+    [
+        KeyError("Ada"),
+        ExceptionGroup("", [AssertionError("Ada")]),
+        sqlite3.IntegrityError("Ada"),
+        OSError(errno.EINVAL, "Ada"),
+    ],
+)
 async def test_a_bug_in_a_response_refuses_that_request_and_is_named_with_one_traceback(bug, caplog):
     supervisor = TaskSupervisor()
 
@@ -53,6 +61,16 @@ async def test_a_bug_in_a_response_refuses_that_request_and_is_named_with_one_tr
     assert "Ada" not in str(refusal.value)
     assert supervisor.failed == ["the response to custody.search"]
     assert [bool(each.exc_info) for each in caplog.records] == [True, False]
+
+
+async def test_another_bug_in_the_same_response_gets_its_own_traceback(caplog):
+    supervisor = TaskSupervisor()
+
+    for bug in (KeyError("Ada"), AssertionError(), KeyError("Ben")):
+        with pytest.raises(PeerRequestRefusedError):
+            await supervisor.answer("custody.search", AsyncMock(side_effect=bug))
+
+    assert [bool(each.exc_info) for each in caplog.records] == [True, True, False]
 
 
 @pytest.mark.parametrize(
