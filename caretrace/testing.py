@@ -12,7 +12,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Literal
 
-from typing_extensions import override
+from typing import override
 
 from caretrace.answers.status import Status
 from caretrace.api import Client, FilePath

@@ -34,7 +34,7 @@ from pathlib import Path
 from typing import Any, Self, TypeGuard
 
 import click
-from typing_extensions import override
+from typing import override
 
 from caretrace.client.code_names import code_named
 from caretrace.client.errors import CareTraceError, Exit, coded_error_types

@@ -9,7 +9,7 @@ from types import TracebackType
 from typing import Any
 
 import click
-from typing_extensions import override
+from typing import override
 
 from caretrace.client.errors import CareTraceError, Exit
 from cli.admin_commands import run_command

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import click
-from typing_extensions import override
+from typing import override
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.wallet import PassphraseSource

@@ -4,7 +4,7 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
-from typing_extensions import override
+from typing import override
 
 from caretrace.client.locator import NodeAndWalletLocator, default_node_home, path_from_environment, pid_holding_lock
 from caretrace.client.session import Session

@@ -4,7 +4,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 
 import click
-from typing_extensions import override
+from typing import override
 
 from caretrace.client.session import Session
 from caretrace.client.times import datetime_from_ms, rfc3339_from_ms

@@ -15,7 +15,7 @@ from typing import Any, Self
 from urllib.parse import unquote, urlsplit
 from urllib.request import getproxies, proxy_bypass
 
-from typing_extensions import override
+from typing import override
 from urllib3 import BaseHTTPResponse, PoolManager, ProxyManager, Retry, exceptions, make_headers
 from urllib3.util import parse_url
 

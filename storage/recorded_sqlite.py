@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import Literal
 
 from msgspec import msgpack
-from typing_extensions import override
+from typing import override
 
 from storage import journal
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import click
 import msgspec
-from typing_extensions import override
+from typing import override
 
 from caretrace.answers.members import Evidence, EvidencePage
 from caretrace.answers.status import Status

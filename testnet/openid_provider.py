@@ -26,7 +26,7 @@ import msgspec
 from joserfc import jwt
 from joserfc.jwk import ECKey, Key
 from joserfc.jws import JWSRegistry
-from typing_extensions import override
+from typing import override
 
 KEY_ID = "provider-1"
 SCOPES = "openid fhirUser user/*.rs user/Consent.c"

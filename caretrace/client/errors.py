@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from enum import IntEnum
 from typing import Any, Self, cast
 
-from typing_extensions import override
+from typing import override
 
 
 class Exit(IntEnum):

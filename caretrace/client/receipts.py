@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TypeVar
 
-from typing_extensions import override
+from typing import override
 
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.session import Session

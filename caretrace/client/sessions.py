@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from typing_extensions import override
+from typing import override
 
 from caretrace.client.behind import describe_old_state, known_until, marking_errors_of_old_state
 from caretrace.client.errors import CareTraceError, Exit, converting_coded_errors

@@ -12,7 +12,7 @@ from typing import Annotated, Any, Generic, Literal, TypeVar
 
 import msgpack
 import msgspec
-from typing_extensions import override
+from typing import override
 
 UINT_MAX = 2**63 - 1
 PLACE_LENGTH_MAX = 64

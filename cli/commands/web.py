@@ -33,7 +33,7 @@ from typing import Any
 
 import click
 import msgspec
-from typing_extensions import override
+from typing import override
 
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import VIEWER_HEADER, Connection, Json, NodeClient

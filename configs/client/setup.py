@@ -6,7 +6,7 @@ from pathlib import Path
 
 from setuptools import find_packages, setup
 
-NEEDED = ("base58", "cryptography", "http-message-signatures", "msgpack", "msgspec", "pynacl", "typing-extensions")
+NEEDED = ("base58", "cryptography", "http-message-signatures", "msgpack", "msgspec", "pynacl")
 PROJECT = tomllib.loads(Path("../../pyproject.toml").read_text("utf-8"))["project"]
 
 setup(

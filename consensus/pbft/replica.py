@@ -26,7 +26,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from itertools import pairwise
 
-from typing_extensions import override
+from typing import override
 
 from caretrace.protocol.block import ZERO_DIGEST, Certificate, ValidatorSet, VoteType, transactions_root
 from caretrace.protocol.codec import DecodeError, encode

@@ -23,7 +23,7 @@ and crashes before the others learn that. C never got X, so B refuses to support
 wins term 1 with C's support, and proposes X again.
 """
 
-from typing_extensions import override
+from typing import override
 
 from caretrace.protocol.block import ZERO_DIGEST, Certificate, ValidatorSet, VoteType
 from caretrace.protocol.codec import DecodeError, encode

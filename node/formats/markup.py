@@ -3,7 +3,7 @@
 import html
 from html.parser import HTMLParser
 
-from typing_extensions import override
+from typing import override
 
 TAGS_MAX = 2_000_000
 """Beyond this count, markup is read as plain text: each tag then separates words."""

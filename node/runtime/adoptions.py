@@ -35,7 +35,7 @@ from inspect import iscoroutinefunction
 from pathlib import Path
 from typing import NamedTuple
 
-from typing_extensions import override
+from typing import override
 
 from caretrace.keys.did import is_did
 from caretrace.keys.keyfile import public_key

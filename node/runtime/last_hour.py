@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import trio
 from msgspec import UNSET
-from typing_extensions import override
+from typing import override
 
 from caretrace.answers.network import LastHour, NetworkEvent, Sample
 from caretrace.protocol.block import OUTCOME, Event

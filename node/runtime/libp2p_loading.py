@@ -5,7 +5,7 @@ from importlib import import_module
 from types import ModuleType
 from typing import Any
 
-from typing_extensions import override
+from typing import override
 
 from node.ledger.network.secp256k1 import replace_coincurve
 

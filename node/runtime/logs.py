@@ -12,7 +12,7 @@ import sys
 import time
 from collections.abc import Mapping
 
-from typing_extensions import override
+from typing import override
 
 JOURNAL = "/run/systemd/journal/socket"
 _STANDARD_ERROR = 2

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
-from typing_extensions import override
+from typing import override
 
 Resource = dict[str, Any]
 _Response = tuple[int, Resource]

@@ -17,7 +17,7 @@ from hmac import compare_digest
 from pathlib import Path
 
 import msgspec
-from typing_extensions import override
+from typing import override
 
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import VIEWER_HEADER, Connection, NodeClient, TcpConnection

@@ -30,7 +30,7 @@ from typing import get_args
 
 import click
 import msgspec
-from typing_extensions import override
+from typing import override
 
 from caretrace.answers.emergency import Emergency
 from caretrace.answers.fields import Omittable

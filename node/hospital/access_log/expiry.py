@@ -3,7 +3,7 @@
 import logging
 
 import trio
-from typing_extensions import override
+from typing import override
 
 from node.hospital.access_log.store import AccessLogStorageError, LogEntryStore
 from node.hospital.member.context import MemberContext

@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import msgspec
-from typing_extensions import override
+from typing import override
 
 from caretrace.keys.encryption import SealError
 from node.hospital.access_log.daily_entries import DailyAccessLogger

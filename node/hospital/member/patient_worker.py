@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import ClassVar, NamedTuple
 
 import trio
-from typing_extensions import override
+from typing import override
 
 from caretrace.protocol.codec import Uint
 from caretrace.protocol.transaction import decode_transaction

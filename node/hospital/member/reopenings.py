@@ -6,7 +6,7 @@ A *reopening* continues the ledger from an earlier block, the *cut*, and drops t
 from collections.abc import Sequence
 from typing import Protocol, runtime_checkable
 
-from typing_extensions import override
+from typing import override
 
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread

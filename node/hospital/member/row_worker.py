@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import ClassVar
 
 import trio
-from typing_extensions import override
+from typing import override
 
 from node.hospital.member.context import MemberContext
 from node.hospital.member.patient_worker import PersistentPatientWorker

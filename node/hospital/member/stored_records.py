@@ -12,7 +12,7 @@ from typing import ClassVar
 import trio
 from msgspec import Struct
 from msgspec.structs import replace
-from typing_extensions import override
+from typing import override
 
 from caretrace.keys.encryption import BlobError, SealError
 from caretrace.protocol.ids import IdKind

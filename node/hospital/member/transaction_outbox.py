@@ -14,7 +14,7 @@ from pathlib import Path
 
 import trio
 from nacl.utils import random
-from typing_extensions import override
+from typing import override
 
 from caretrace.keys.private_file import sync_folder, write_private
 from caretrace.protocol.codec import DecodeError, Value, encode

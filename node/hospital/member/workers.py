@@ -13,7 +13,7 @@ from functools import cached_property, partial
 from typing import ClassVar, Generic, TypeVar
 
 import trio
-from typing_extensions import override
+from typing import override
 
 from caretrace.protocol.block import OUTCOME, Event, Header
 from caretrace.protocol.transaction import Transaction

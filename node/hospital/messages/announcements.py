@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, 
 
 import msgspec
 import trio
-from typing_extensions import override
+from typing import override
 
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value
 from caretrace.protocol.people import PatientRegistered, PractitionerEnrolled

@@ -11,7 +11,7 @@ from functools import partial
 from typing import NamedTuple
 
 import msgspec
-from typing_extensions import override
+from typing import override
 
 from caretrace.answers.product import Product
 from caretrace.keys.did import parse_did

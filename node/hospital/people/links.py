@@ -9,7 +9,7 @@ from functools import partial
 from typing import Annotated
 
 import msgspec
-from typing_extensions import override
+from typing import override
 
 from caretrace.keys.encryption import open_link, signer_of_link
 from caretrace.protocol.codec import Form, Uint, Value

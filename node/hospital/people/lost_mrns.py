@@ -9,7 +9,7 @@ from threading import Lock
 
 import msgspec
 from msgspec.structs import replace
-from typing_extensions import override
+from typing import override
 
 from caretrace.protocol.declaring import StateReader
 from node.hospital.member.context import MemberContext

@@ -17,7 +17,7 @@ from typing import Literal, NamedTuple
 import msgspec
 import trio
 from msgspec.structs import replace
-from typing_extensions import override
+from typing import override
 
 from caretrace.keys.did import encode_did
 from node.formats.fhir.mrn import normalise_mrn

@@ -14,7 +14,7 @@ from hashlib import sha256
 from typing import NamedTuple
 
 import trio
-from typing_extensions import override
+from typing import override
 
 from caretrace.operations.operation import OneLine
 from caretrace.protocol.codec import Bytes32, Bytes64, DecodeError, Form, MemberName, Uint, Value, encode

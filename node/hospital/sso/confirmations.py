@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 import trio
-from typing_extensions import override
+from typing import override
 
 from caretrace.protocol.access import READS_MAX, ReceiveReads
 from caretrace.protocol.transaction import Transaction

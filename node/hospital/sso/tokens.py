@@ -31,7 +31,7 @@ from joserfc.errors import JoseError, UnsupportedAlgorithmError
 from joserfc.jwk import Key, KeySet, OctKey, import_key
 from joserfc.jws import CompactSignature, JWSRegistry, extract_compact, validate_compact
 from msgspec.structs import replace
-from typing_extensions import override
+from typing import override
 
 from caretrace.protocol.codes import PURPOSES
 from node.settings.config import without_default_port

@@ -10,7 +10,7 @@ from typing import Annotated, Any
 
 import msgspec
 import trio
-from typing_extensions import override
+from typing import override
 
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value, encode
 from caretrace.protocol.product import (

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 import trio
 from msgspec.structs import replace
 from nacl.utils import random
-from typing_extensions import override
+from typing import override
 
 from caretrace.protocol.codec import tagged_digest
 from caretrace.protocol.declaring import DECLARED

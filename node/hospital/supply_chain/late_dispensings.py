@@ -15,7 +15,7 @@ Nothing else is stored: after a start, the worker finds these entries among thos
 import logging
 from collections.abc import Sequence
 
-from typing_extensions import override
+from typing import override
 
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread

@@ -14,7 +14,7 @@ from bisect import bisect_right
 from collections.abc import Callable
 
 import trio
-from typing_extensions import override
+from typing import override
 
 from caretrace.protocol.block import Event
 from caretrace.protocol.codec import Form, Uint, encode

@@ -7,7 +7,7 @@ from functools import cache
 from typing import NamedTuple, cast
 
 import trio
-from typing_extensions import override
+from typing import override
 
 from caretrace.protocol.product import Level, LotRecalled, RecallReason, lot_id
 from caretrace.protocol.product_state import COMPANY_PREFIXES, LOTS, SERIES, LotEntry, holds

@@ -23,7 +23,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 import trio
-from typing_extensions import override
+from typing import override
 
 from caretrace.protocol.block import Event
 from caretrace.protocol.codec import encode

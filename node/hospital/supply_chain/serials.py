@@ -31,7 +31,7 @@ from typing import Annotated, NamedTuple
 import msgspec
 import trio
 from msgspec import json
-from typing_extensions import override
+from typing import override
 
 from caretrace.merkle import list_tree
 from caretrace.protocol.codec import Form, encode

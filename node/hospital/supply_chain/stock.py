@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from typing_extensions import override
+from typing import override
 
 from caretrace.protocol import gs1
 from caretrace.protocol.declaring import StateReader

@@ -18,7 +18,7 @@ from typing import Annotated
 
 import msgspec
 from nacl.utils import random
-from typing_extensions import override
+from typing import override
 
 from caretrace.keys.encryption import (
     BLOB_ID_BYTES,

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from typing_extensions import override
+from typing import override
 
 from caretrace.keys.private_file import write_private
 from node.hospital.vault.errors import DiskMissingError

@@ -12,7 +12,7 @@ from functools import cached_property
 from typing import Any, Generic, Literal, cast
 
 import msgspec
-from typing_extensions import override
+from typing import override
 
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError

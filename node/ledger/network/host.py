@@ -44,7 +44,7 @@ from libp2p.pubsub.pubsub import Pubsub
 from libp2p.pubsub.rpc_queue import RpcQueue
 from libp2p.tools.anyio_service import background_trio_service
 from libp2p.utils import read_varint_prefixed_bytes_limited
-from typing_extensions import override
+from typing import override
 
 from caretrace.protocol.signatures import SignerUnavailableError, SigningKey
 from node.ledger.network.channels import MessageChannel, TrafficCounters, encode_message

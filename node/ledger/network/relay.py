@@ -22,7 +22,7 @@ from hashlib import sha256
 
 import trio
 from libp2p.peer.id import ID
-from typing_extensions import override
+from typing import override
 
 from node.ledger.network.link import PeerLink
 from node.ledger.network.peers import NetworkLimits

@@ -17,7 +17,7 @@ from libp2p.abc import IRawConnection
 from libp2p.connection_types import ConnectionType
 from libp2p.io.exceptions import ConnectionClosedError
 from multiaddr import Multiaddr
-from typing_extensions import override
+from typing import override
 
 from node.tcp_options import set_tcp_options
 

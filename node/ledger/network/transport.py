@@ -42,7 +42,7 @@ from libp2p.tools.anyio_service import background_trio_service
 from libp2p.transport.upgrader import TransportUpgrader
 from libp2p.utils import encode_delim
 from multiaddr import Multiaddr
-from typing_extensions import override
+from typing import override
 
 from caretrace.answers.status import REFUSED, WRONG_IDENTITY
 from caretrace.protocol.signatures import SignerUnavailableError, SigningKey, public_key_of, sign

@@ -31,7 +31,7 @@ from libp2p.stream_muxer.exceptions import (
 )
 from multiaddr import Multiaddr
 from noise.exceptions import NoiseInvalidMessage  # type: ignore[import-untyped]  # It ships no types.
-from typing_extensions import override
+from typing import override
 
 from node.ledger.network.tcp import TcpStream
 

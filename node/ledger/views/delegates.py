@@ -7,7 +7,7 @@ a rule that could name the topic.
 from dataclasses import dataclass
 
 from msgspec.structs import replace
-from typing_extensions import override
+from typing import override
 
 from caretrace.protocol.block import Event, Outcome, single_outcomes
 from caretrace.protocol.consent import ALWAYS, ConsentGranted, ExclusionSet, Provision

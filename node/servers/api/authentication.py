@@ -6,7 +6,7 @@ from hashlib import sha256
 
 from starlette.requests import Request
 from starlette.types import ASGIApp, Receive, Scope, Send
-from typing_extensions import override
+from typing import override
 
 from caretrace.keys.did import encode_did
 from caretrace.operations.record import LIST_RECORDS

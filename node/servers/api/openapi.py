@@ -13,7 +13,7 @@ import msgspec
 from fastapi import FastAPI
 from fastapi.routing import APIRoute
 from starlette.responses import Response
-from typing_extensions import override
+from typing import override
 
 from caretrace.answers.problem import Problem
 from caretrace.operations.operation import IDEMPOTENCY_HEADER

@@ -20,7 +20,7 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
-from typing_extensions import override
+from typing import override
 
 from caretrace.answers.problem import Problem
 from caretrace.keys.did import DidError, parse_did

@@ -39,7 +39,7 @@ from hypercorn.trio.tcp_server import TCPServer
 from hypercorn.trio.worker_context import WorkerContext
 from hypercorn.typing import ConnectionState
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
-from typing_extensions import override
+from typing import override
 
 from caretrace.keys.server_certificate import ServerCertificate
 from caretrace.unix_sockets import socket_address

@@ -23,7 +23,7 @@ from http_message_signatures import (
 from starlette.datastructures import Headers
 from starlette.responses import Response
 from starlette.types import Scope
-from typing_extensions import override
+from typing import override
 
 from caretrace.keys.did import parse_did
 from caretrace.protocol.declaring import StateReader

@@ -34,7 +34,7 @@ import trio
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import Message, Receive, Scope, Send
-from typing_extensions import override
+from typing import override
 
 from node.formats.fhir.elements import URI_SYSTEM
 from node.hospital.member.batching import RequestBatcher

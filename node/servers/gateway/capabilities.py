@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Literal, NamedTuple
 
 from starlette.responses import Response
-from typing_extensions import override
+from typing import override
 
 from caretrace.protocol.record import REGISTERED_MAX
 from node.formats.analysis.classification import PEOPLE_AND_PLACES

@@ -39,7 +39,7 @@ from urllib.parse import parse_qsl
 import msgspec
 import trio
 from starlette.responses import Response
-from typing_extensions import override
+from typing import override
 
 from caretrace.protocol.record import REGISTERED_MAX
 from node.formats.analysis.bundles import (

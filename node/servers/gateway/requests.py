@@ -30,7 +30,7 @@ from urllib.parse import parse_qsl, unquote, urlencode
 import msgspec
 import trio
 from starlette.responses import Response
-from typing_extensions import override
+from typing import override
 
 from caretrace.keys.did import is_did
 from caretrace.protocol.ids import DIGIT, IdKind

@@ -34,7 +34,7 @@ from starlette.background import BackgroundTask
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, RedirectResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
-from typing_extensions import override
+from typing import override
 
 from caretrace.operations.operation import IDEMPOTENCY_HEADER
 from caretrace.protocol.versions import PROTOCOL_HEADER

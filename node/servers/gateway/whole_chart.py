@@ -27,7 +27,7 @@ from functools import partial
 import msgspec
 import trio
 from starlette.responses import Response
-from typing_extensions import override
+from typing import override
 
 from node.formats.analysis.classification import is_entered_in_error
 from node.formats.analysis.identity_keys import title_of

@@ -20,7 +20,7 @@ from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 
 from fastapi import Request
-from typing_extensions import override
+from typing import override
 
 from node.hospital.access_log.ingest import sanitise_text
 from node.hospital.access_log.officer import PrivacyOfficerIdentity

@@ -15,7 +15,7 @@ from fastapi import FastAPI, Request
 from starlette.exceptions import HTTPException
 from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
-from typing_extensions import override
+from typing import override
 
 from caretrace.keys.did import encode_did
 from node.hospital.member.priorities import Priority, at_priority

@@ -14,7 +14,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 
 import trio
-from typing_extensions import override
+from typing import override
 
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import parse_resource

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 import trio
-from typing_extensions import override
+from typing import override
 
 from node.hospital.ehr.fhir.sync import ChartSynchroniser, ChartSyncOutcome
 from node.hospital.ehr.gap_messages import REREAD_S

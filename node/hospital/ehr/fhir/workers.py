@@ -12,7 +12,7 @@ import heapq
 import math
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 
-from typing_extensions import override
+from typing import override
 
 from node.hospital.ehr.fhir.client import PROBE_MRN, EhrClient, EhrError, identifier_query
 from node.hospital.ehr.fhir.sync import FIRST_KINDS, ChartSynchroniser, ChartSyncOutcome

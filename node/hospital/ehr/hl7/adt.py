@@ -29,7 +29,7 @@ from shlex import quote
 from typing import Literal
 
 from msgspec.structs import replace
-from typing_extensions import override
+from typing import override
 
 from caretrace.keys.did import encode_did
 from node.formats.fhir.patient_matching import is_placeholder_identifier, sanitise_text, traits_of

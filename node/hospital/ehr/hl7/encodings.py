@@ -9,7 +9,7 @@ import tomllib
 from collections.abc import Iterator
 
 import trio
-from typing_extensions import override
+from typing import override
 
 from caretrace.keys.private_file import write_private
 from node.formats.hl7v2.charsets import UTF_8, Hl7File, with_encoding

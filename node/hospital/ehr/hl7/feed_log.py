@@ -9,7 +9,7 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 import trio
-from typing_extensions import override
+from typing import override
 
 from caretrace.answers.source import FeedSender
 from caretrace.answers.status import NodeCondition

@@ -30,7 +30,7 @@ from typing import NamedTuple
 
 import trio
 from msgspec.structs import replace
-from typing_extensions import override
+from typing import override
 
 from node.formats.hl7v2.charsets import Hl7File
 from node.formats.hl7v2.events import Hl7Event, parse_hl7_event, salvage_event_s, salvage_patients

@@ -8,7 +8,7 @@ situation. It can expire only after that retry, and only if it is unusable or ha
 from collections import deque
 from collections.abc import Iterable, Sequence
 
-from typing_extensions import override
+from typing import override
 
 from node.hospital.ehr.fhir.sync import ChartSynchroniser
 from node.hospital.ehr.hl7.describer import MessageDescriber, person_keys

@@ -14,7 +14,7 @@ from functools import partial
 
 import trio
 from msgspec.structs import replace
-from typing_extensions import override
+from typing import override
 
 from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value
 from caretrace.protocol.codes import TELLS_TOPIC

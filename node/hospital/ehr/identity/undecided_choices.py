@@ -5,7 +5,7 @@ The desk decides one task. The operator decides all tasks of a value by naming i
 
 from collections.abc import Sequence
 
-from typing_extensions import override
+from typing import override
 
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread

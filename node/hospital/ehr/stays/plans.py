@@ -3,7 +3,7 @@
 import logging
 from collections.abc import Awaitable, Callable
 
-from typing_extensions import override
+from typing import override
 
 from node.hospital.ehr.stays.rules import Situation, care_periods
 from node.hospital.ehr.stays.worker import TreatmentWorker

@@ -30,7 +30,7 @@ from weakref import WeakValueDictionary
 
 import trio
 from msgspec.structs import replace
-from typing_extensions import override
+from typing import override
 
 from caretrace.protocol.consent import ExclusionEnded, ExclusionSet
 from caretrace.protocol.treatment import DeclareTreatment, EndTreatment, TreatmentDeclared, TreatmentEnded

@@ -6,7 +6,7 @@ A release that adds a rule, or that labels differently, raises the ``revision`` 
 
 from collections.abc import Callable, Iterable, Iterator
 
-from typing_extensions import override
+from typing import override
 
 from node.hospital.member.context import MemberContext
 from node.hospital.member.stored_records import StoredRecordWorker, declare_progress

@@ -26,7 +26,7 @@ from functools import partial
 import msgspec
 import trio
 from msgspec.structs import replace
-from typing_extensions import override
+from typing import override
 
 from caretrace.protocol.codec import Value
 from caretrace.protocol.declaring import DECLARED

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import trio
 from nacl.utils import random
-from typing_extensions import override
+from typing import override
 
 from caretrace.protocol.consent import ConsentRevoked, EndExclusion, Revoke
 from caretrace.protocol.record import RequestErasure

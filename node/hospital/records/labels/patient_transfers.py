@@ -6,7 +6,7 @@ The node fetches them from the earlier hospital at once, because that hospital m
 import logging
 from collections.abc import Iterator, Sequence
 
-from typing_extensions import override
+from typing import override
 
 from caretrace.protocol.people import PatientMoved
 from node.hospital.member.context import MemberContext

@@ -18,7 +18,7 @@ from typing import Annotated
 import msgspec
 import trio
 from msgspec.structs import replace
-from typing_extensions import override
+from typing import override
 
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value, encode
 from caretrace.protocol.declaring import StateReader

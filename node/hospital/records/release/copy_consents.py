@@ -9,7 +9,7 @@
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 
-from typing_extensions import override
+from typing import override
 
 from caretrace.protocol.consent import ConsentRevoked, ExclusionSet, Provision
 from caretrace.protocol.people import DelegationEnded, DelegationMade, GuardianAppointed, GuardianshipEnded

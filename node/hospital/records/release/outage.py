@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 import trio
-from typing_extensions import override
+from typing import override
 
 from caretrace.answers.status import NodeCondition
 from caretrace.protocol.access import DiscloseRecords, RecordsDisclosed

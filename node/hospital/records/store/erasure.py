@@ -20,7 +20,7 @@ from typing import NamedTuple, Protocol
 
 import trio
 from msgspec.structs import replace
-from typing_extensions import override
+from typing import override
 
 from caretrace.keys.encryption import SealError
 from caretrace.protocol.declaring import StateReader

@@ -32,7 +32,7 @@ from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
-from typing_extensions import override
+from typing import override
 
 from node.formats.analysis.identity_keys import DeduplicationKeys
 from node.hospital.records.store.record_identity import deduplication_index_keys

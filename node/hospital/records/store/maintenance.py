@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 
 import trio
-from typing_extensions import override
+from typing import override
 
 from caretrace.protocol.record import DestroyedRecord
 from caretrace.protocol.transaction import Transaction, calls_of

@@ -24,7 +24,7 @@ from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 
-from typing_extensions import override
+from typing import override
 
 from caretrace.keys.encryption import SealError
 from caretrace.keys.private_file import write_private

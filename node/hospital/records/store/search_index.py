@@ -34,7 +34,7 @@ from zlib import crc32
 import msgspec
 import trio
 from msgspec.structs import replace
-from typing_extensions import override
+from typing import override
 
 from caretrace.keys.encryption import BlobError, SealError
 from caretrace.protocol.ids import IdKind
