@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.support.past_release import PastRelease, past_release
+from tests.support.past_release import PastRelease, past_release, set_up
 from tests.support.stored_files import FIXTURES
 
 HERE = Path(__file__).parent
@@ -22,6 +22,7 @@ LEFT_OUT = ("run", "LOG", "LOG.old", "LOCK", "*.db-shm")
 
 def main() -> None:
     release = past_release()
+    set_up(release.folder, "dev")
     FIXTURES.mkdir(exist_ok=True)
     # A short name: the path of a Unix socket has 107 bytes.
     with TemporaryDirectory(prefix="ct") as folder:

@@ -6,16 +6,17 @@ import re
 import shutil
 import subprocess
 import sys
-import sysconfig
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
-from tests.support.required_programs import require_program, skip_unless_ci
+from tests.support.required_programs import MISSING, require_program, skip_unless_ci
 from tests.support.source_tree import ROOT
 
+OLD_PYTHON = "python3.11"
+"""Every earlier release runs on it, so that an upgrade in a test also changes the interpreter."""
 VERSION_0 = "77cfba0"
 """The last program that knows protocol version 0 alone. What users stored with it must keep working."""
 VERSION_1 = "cfeebc1"
@@ -91,28 +92,30 @@ def past_release(name: str = VERSION_0) -> PastRelease:
     with locked(releases / f"{name}.lock"):
         if not folder.exists():
             export(ROOT, COMMITS[name], folder)
-            begin_with_installed_packages(folder, releases)
         built = folder / ".venv" / "built-in"
         if not built.exists() or built.read_text() != str(folder):
+            make_environment(folder, releases)
             set_up(folder)
             built.write_text(str(folder))
     return PastRelease(folder)
 
 
-def set_up(folder: Path) -> None:
+def set_up(folder: Path, lock_name: str = "runtime") -> None:
     """Install a release and the versions of its own lock, apart from the two unused packages that we override."""
     environment = folder / ".venv"
-    lock = environment / "runtime.txt"
-    lock.write_text("\n".join(pin for pin in pins_of(folder) if not pin.startswith(("fastecdsa==", "grpcio=="))))
-    pip = [environment / "bin" / "python", "-m", "pip", "install", "--quiet", "--no-deps", "--no-build-isolation"]
-    for arguments in (["--require-hashes", "--requirement", lock], ["--editable", folder]):
+    theirs = [pin for pin in pins_of(folder, lock_name) if not pin.startswith(("fastecdsa==", "grpcio=="))]
+    lock = environment / "lock.txt"
+    lock.write_text("\n".join([*theirs, *(pin for pin in pins_of(ROOT) if pin.startswith("fastecdsa=="))]))
+    pip = [sys.executable, "-m", "pip", "--python", environment, "install", "--quiet", "--no-deps", "--no-build-isolation"]
+    hashed = (["--require-hashes", "--requirement", each] for each in (ROOT / "requirements" / "build.txt", lock))
+    for arguments in (*hashed, ["--editable", folder]):
         done = subprocess.run([*pip, *arguments], stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
         assert done.returncode == 0, f"the installation of {folder.name} failed:\n{done.stderr}"
 
 
-def pins_of(checkout: Path) -> list[str]:
+def pins_of(checkout: Path, lock_name: str = "runtime") -> list[str]:
     """Return the entries of a checkout's lock, each with its hashes."""
-    return re.split(r"\n(?=\w)", (checkout / "requirements" / "runtime.txt").read_text())
+    return re.split(r"\n(?=\w)", (checkout / "requirements" / f"{lock_name}.txt").read_text())
 
 
 def versions_of(checkout: Path) -> set[str]:
@@ -120,20 +123,28 @@ def versions_of(checkout: Path) -> set[str]:
     return {pin.split()[0] for pin in pins_of(checkout)}
 
 
-def begin_with_installed_packages(folder: Path, releases: Path) -> None:
-    """Make a release's environment from the most similar one, built or ours: pip then installs only what differs."""
+def find_old_python() -> str:
+    """Return an interpreter that runs. A version manager leaves commands in PATH that only print an error."""
+    for python in filter(None, (shutil.which(OLD_PYTHON, path=each) for each in os.get_exec_path())):
+        if subprocess.run([python, "-V"], capture_output=True, check=False).returncode == 0:
+            return python
+    return skip_unless_ci(f"{MISSING}: {OLD_PYTHON}, for earlier releases. One way to get it: uv python install 3.11")
+
+
+def make_environment(folder: Path, releases: Path) -> None:
+    """Begin with the packages of the most similar release that is built: pip then installs only what differs."""
     environment = folder / ".venv"
-    subprocess.run([sys.executable, "-m", "venv", "--without-pip", environment], check=True)
-    packages = Path(sysconfig.get_path("purelib")).relative_to(sys.prefix)
-    built = {stamp.parent / packages: stamp.parents[1] for stamp in sorted(releases.glob("*/.venv/built-in"))}
-    checkouts = built | {sys.prefix / packages: ROOT}
+    subprocess.run([find_old_python(), "-m", "venv", "--without-pip", "--clear", environment], check=True)
+    built = sorted(stamp.parents[1] for stamp in releases.glob("*/.venv/built-in"))
+    if not built:
+        return
     wanted = versions_of(folder)
-    installed = min(filter(Path.is_dir, checkouts), key=lambda each: len(wanted - versions_of(checkouts[each])))
-    there = environment / packages
-    shutil.rmtree(there)
+    similar = min(built, key=lambda each: len(wanted - versions_of(each)))
+    packages = Path(".venv", "lib", OLD_PYTHON, "site-packages")
+    shutil.rmtree(folder / packages)
     # Links are safe, because pip and Python replace files and never change them.
-    copy = os.link if installed.stat().st_dev == environment.stat().st_dev else shutil.copy2
-    shutil.copytree(installed, there, ignore=shutil.ignore_patterns("caretrace*", "__editable__*"), copy_function=copy)
+    own = shutil.ignore_patterns("caretrace*", "__editable__*")
+    shutil.copytree(similar / packages, folder / packages, ignore=own, copy_function=os.link)
 
 
 def export(repository: Path, commit: str, folder: Path) -> None:

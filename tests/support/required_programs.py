@@ -26,5 +26,5 @@ def require_nodejs() -> str:
     """Return the path of Node.js, if ``scripts/setup --tests`` could also install jsdom and the linters."""
     program = require_program("node")
     if not (ROOT / "scripts/javascript/node_modules/installed-lock.json").exists():
-        skip_unless_ci(f"{MISSING}: jsdom. scripts/setup --tests needs a recent Node.js, npm and its registry")
+        skip_unless_ci(f"{MISSING}: jsdom. scripts/setup --tests needs Node.js 26, npm and its registry")
     return program

@@ -1,6 +1,6 @@
 """Stands in for coincurve, which libp2p imports for secp256k1 keys.
 
-Members have Ed25519 keys, and coincurve does not install on Python 3.14 and later. It is replaced also where it is
+Members have Ed25519 keys, and coincurve does not install on Python 3.15. It is replaced also where it is
 installed, so that all nodes treat a stranger's key alike.
 """
 
