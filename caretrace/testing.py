@@ -10,9 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, Literal
-
-from typing import override
+from typing import Any, Literal, override
 
 from caretrace.answers.status import Status
 from caretrace.api import Client, FilePath
@@ -64,7 +62,7 @@ class Network:
         client.people.enrol(role)
         return client
 
-    def with_wallet(self, folder: FilePath) -> "Network":
+    def with_wallet(self, folder: FilePath) -> Network:
         """Return the same network with another wallet, in which all names are free."""
         return replace(self, wallet=Wallet(folder))
 

@@ -34,7 +34,7 @@ def encoding_named(name: str) -> str:
     try:
         "".encode(name)
         found = codecs.lookup(name).name
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         found = ""
     if found in ("", "idna", "punycode", "raw-unicode-escape", "unicode-escape"):
         raise EncodingError(f"{name[:40]!r} is not a known encoding, such as utf-8, windows-1252 or iso-8859-2")

@@ -16,9 +16,7 @@ if TYPE_CHECKING:
 
 
 @contextmanager
-def open_backup_bucket(
-    home: Home, setting: str | BucketSettings, prefix: str = "backup_bucket."
-) -> Iterator["S3Bucket"]:
+def open_backup_bucket(home: Home, setting: str | BucketSettings, prefix: str = "backup_bucket.") -> Iterator[S3Bucket]:
     """Open a bucket of backups. Errors name its settings with ``prefix``, in place of those of the vault."""
     settings = BucketSettings(url=setting) if isinstance(setting, str) else setting
     try:

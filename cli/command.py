@@ -31,10 +31,9 @@ from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import partial
 from importlib import import_module
 from pathlib import Path
-from typing import Any, Self, TypeGuard
+from typing import Any, Self, TypeGuard, override
 
 import click
-from typing import override
 
 from caretrace.client.code_names import code_named
 from caretrace.client.errors import CareTraceError, Exit, coded_error_types

@@ -59,7 +59,7 @@ def supports_encrypted_rules(session: Session) -> bool:
     return session.status.protocol.version >= SEALED_SINCE
 
 
-def _fetch_choices(session: Session, patient: bytes, study: str | None = None) -> "PatientResearchProfile":
+def _fetch_choices(session: Session, patient: bytes, study: str | None = None) -> PatientResearchProfile:
     """Fetch a patient's encrypted choices with the open studies, and perhaps one more study."""
     from node.hospital.research.encrypted_rules import RESEARCH_PROFILE
 
@@ -76,7 +76,7 @@ def _fetch_choices(session: Session, patient: bytes, study: str | None = None) -
 
 def fetch_choices_and_study(
     session: Session, patient: bytes, text: str
-) -> tuple["PatientResearchProfile", "StudyParticipation"]:
+) -> tuple[PatientResearchProfile, StudyParticipation]:
     """Fetch a patient's research choices, and find a study by id prefix. The node does not learn which open one."""
     profile = _fetch_choices(session, patient)
     typed = text.strip().lower()
@@ -116,8 +116,8 @@ def fetch_research_status(session: Session, patient: bytes) -> Json:
 
 
 def decrypt_research_choices(
-    session: Session, profile: "PatientResearchProfile", *, may_ask: bool
-) -> "ResearchProfileView":
+    session: Session, profile: PatientResearchProfile, *, may_ask: bool
+) -> ResearchProfileView:
     """Decrypt a patient's research rule with the wallet's key of the patient or of a delegate, as far as possible.
 
     Ask for a passphrase only with ``may_ask``, and if no key unlocks without one.
@@ -132,9 +132,7 @@ def decrypt_research_choices(
     )
 
 
-def _decrypt_choices(
-    session: Session, key: Key, profile: "PatientResearchProfile"
-) -> "DecryptedResearchChoices | None":
+def _decrypt_choices(session: Session, key: Key, profile: PatientResearchProfile) -> DecryptedResearchChoices | None:
     """Decrypt a patient's choices. A delegate, or a patient with a new key, gets their secrets from the hospital."""
     keys = [session.open(key)["sealing"]]
     chain_id = session.genesis.chain_id
@@ -175,7 +173,7 @@ def _encrypt(
     proven: _Proven,
     said: ResearchRule | bytes,
     permitted: set[bytes],
-    earlier: "DecryptedResearchChoices | None" = None,
+    earlier: DecryptedResearchChoices | None = None,
 ) -> SealedChoice:
     from node.hospital.research.encrypted_rules import encrypt_research_choice
 

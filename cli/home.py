@@ -77,7 +77,7 @@ def format_home_option(home: Path) -> str:
 
 def start_with_pid_file(
     pid_file: Path, command: Sequence[str], output: BinaryIO, folder: Path
-) -> "subprocess.Popen[bytes] | None":
+) -> subprocess.Popen[bytes] | None:
     """Start a process in its own session, holding the lock on a pid file.
 
     Return None if another process holds the lock.
@@ -96,9 +96,7 @@ def start_with_pid_file(
         return process
 
 
-def spawn_detached(
-    command: Sequence[str], stdin: BinaryIO, output: BinaryIO, folder: Path
-) -> "subprocess.Popen[bytes]":
+def spawn_detached(command: Sequence[str], stdin: BinaryIO, output: BinaryIO, folder: Path) -> subprocess.Popen[bytes]:
     """Start a process in its own session. Nodes and gateways start here, so tests can fork them instead."""
     # Imported late: every command loads this module, and few start a process.
     import subprocess

@@ -24,7 +24,7 @@ def hospital_zone(session: Session) -> Zone:
     """
     try:
         return ZoneInfo(session.status.zone) if session.status.zone else None
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         detail = f"this machine does not know the hospital's time zone {session.status.zone!r}"
         raise CareTraceError("node.bad_answer", detail, hint="update its package tzdata") from None
 

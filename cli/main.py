@@ -6,10 +6,9 @@ import os
 import sys
 from contextlib import suppress
 from types import TracebackType
-from typing import Any
+from typing import Any, override
 
 import click
-from typing import override
 
 from caretrace.client.errors import CareTraceError, Exit
 from cli.admin_commands import run_command

@@ -6,9 +6,9 @@ import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import override
 
 import click
-from typing import override
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.wallet import PassphraseSource

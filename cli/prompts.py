@@ -5,7 +5,6 @@ import sys
 import termios
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar
 
 import click
 
@@ -13,7 +12,6 @@ from caretrace.client.errors import CareTraceError, usage_error
 from cli.command import wants_json
 from cli.layout import format_for_stderr, is_terminal, printable, terminal_width, wrap_to_width
 
-T = TypeVar("T")
 _LINE_MAX = 1 << 16
 
 
@@ -44,7 +42,7 @@ def prompt_user(question: str, option: str, default: str | None = None, *, is_se
             raise usage_error(f"there is no answer to: {question}", f"give {option}")
 
 
-def ask_until_valid(question: str, option: str, read: Callable[[str], T], default: str | None = None) -> T:
+def ask_until_valid[T](question: str, option: str, read: Callable[[str], T], default: str | None = None) -> T:
     """Return what ``read`` makes of the answer. In a terminal, a wrong answer is explained and asked for again."""
     while True:
         answer = prompt_user(question, option, default)
@@ -79,7 +77,7 @@ def should_confirm(*, yes: bool) -> bool:
     return not yes and not wants_json() and has_terminal() and is_terminal()
 
 
-def ask_briefly(question: str, read: Callable[[str], T], correction: str, patience_s: int) -> T | None:
+def ask_briefly[T](question: str, read: Callable[[str], T], correction: str, patience_s: int) -> T | None:
     """Ask in a terminal; return None without an answer in time. So an older script that types answers goes on."""
     with suppress(KeyboardInterrupt):
         while True:

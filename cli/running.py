@@ -119,7 +119,7 @@ def last_node_failure(home: Home) -> NodeFailure | None:
         return NodeFailure(round(home.fault_file.stat().st_mtime * 1000), "disk.failed", detail, hint)
     try:
         return msgspec.json.decode(_ending_file(home).read_bytes(), type=NodeFailure)
-    except (FileNotFoundError, msgspec.DecodeError):
+    except FileNotFoundError, msgspec.DecodeError:
         return None
 
 
@@ -133,7 +133,7 @@ def _ending_file(home: Home) -> Path:
     return home.run_folder / "ending.json"
 
 
-def start_in_background(home: Home, output: BinaryIO) -> "subprocess.Popen[bytes] | None":
+def start_in_background(home: Home, output: BinaryIO) -> subprocess.Popen[bytes] | None:
     """Start a home's node in its own session; None if a node is already running or starting there.
 
     The node is known to be running from the first moment, although it needs a second to start.

@@ -66,7 +66,7 @@ class SystemdService:
         allowed = (Path(each.lstrip("-+")).resolve() for each in self.list_setting("ReadWritePaths="))
         return self.setting("ProtectSystem=") != "strict" or any(map(folder.resolve().is_relative_to, allowed))
 
-    def reread(self) -> "SystemdService":
+    def reread(self) -> SystemdService:
         """Return the service with the drop-ins that it has now. systemd lists a new one only after a reload."""
         _run("systemctl", "daemon-reload")
         return find_installed_service(self.name) or self
@@ -133,12 +133,12 @@ class BackgroundProcess:
     log: Path
 
     @classmethod
-    def of_node(cls, home: Home) -> "BackgroundProcess":
+    def of_node(cls, home: Home) -> BackgroundProcess:
         """Return the process of a home's node."""
         return cls(home.pid_file, (home.run_folder if home.is_in_test_network else home.path) / "node.log")
 
     @classmethod
-    def of_gateway(cls, home: Home) -> "BackgroundProcess":
+    def of_gateway(cls, home: Home) -> BackgroundProcess:
         """Return the process of the gateway that ``setup`` has set up beside a home."""
         folder = home.path.with_name(f"{home.path.name}.gateway")
         return cls(folder / "gateway.pid", folder / "gateway.log")

@@ -3,7 +3,6 @@
 import os
 from dataclasses import dataclass
 from pathlib import Path
-
 from typing import override
 
 from caretrace.client.locator import NodeAndWalletLocator, default_node_home, path_from_environment, pid_holding_lock
@@ -33,7 +32,7 @@ def find_running_settings(home: Home) -> RunningSettings | None:
     try:
         found = load_running_settings(home)
         return found if found and found.pid == pid_holding_lock(home.pid_file) else None
-    except (PermissionError, NotADirectoryError):
+    except PermissionError, NotADirectoryError:
         return None
 
 

@@ -63,7 +63,7 @@ def locator_of_command(ctx: click.Context) -> CliNodeLocator:
 def _has_test_wallet(locator: NodeAndWalletLocator) -> bool:
     try:
         testnet = locator.testnet
-    except (CareTraceError, OSError):
+    except CareTraceError, OSError:
         return False  # A command that names its node and its wallet needs no test network. Others report this.
     return testnet is not None and locator.wallet.resolve() == testnet.wallet.resolve()
 

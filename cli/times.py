@@ -2,9 +2,9 @@
 
 from contextlib import suppress
 from datetime import UTC, datetime
+from typing import override
 
 import click
-from typing import override
 
 from caretrace.client.session import Session
 from caretrace.client.times import datetime_from_ms, rfc3339_from_ms

@@ -18,7 +18,7 @@ from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from caretrace.answers.consent import Consent
 from caretrace.answers.trail import TrailLine
@@ -27,8 +27,6 @@ from caretrace.protocol.study import EXPORT_ACTION
 from cli.consent_text import format_rule_as_act, format_rule_grantees
 from cli.layout import format_purpose, format_refusal, short_id
 from cli.summary import StatusMark, format_count, format_local_time
-
-Entry = TypeVar("Entry", bound=TrailLine)
 
 # What permits a read in place of a consent (``caretrace.protocol.treatment``).
 GROUNDS = {"treatment": " in a declared treatment", "legal-claim": " for a legal claim"}
@@ -132,7 +130,7 @@ class ActNames(NamedTuple):
     rules: Mapping[str, Consent]
 
 
-def group_into_acts(entries: Sequence[Entry]) -> Iterator[list[Entry]]:
+def group_into_acts[Entry: TrailLine](entries: Sequence[Entry]) -> Iterator[list[Entry]]:
     """Yield the entries of each act, in their order."""
     runs = list[list[Entry]]()
     revoking = {entry.transaction for entry in entries if entry.action == "revoke"}
@@ -149,7 +147,7 @@ def group_into_acts(entries: Sequence[Entry]) -> Iterator[list[Entry]]:
             yield run
 
 
-def _without_listings_of_reads(entries: Sequence[Entry]) -> Iterator[Entry]:
+def _without_listings_of_reads[Entry: TrailLine](entries: Sequence[Entry]) -> Iterator[Entry]:
     read_times = dict[tuple[str | None, str], list[datetime]]()
     for read in sorted((each for each in entries if each.action == "read"), key=lambda each: each.time):
         for lister in (read.actor, read.member):

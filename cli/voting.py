@@ -5,7 +5,6 @@ change, the next ones vote for that proposal, and later ones have nothing to do.
 """
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 import msgspec
 
@@ -20,7 +19,6 @@ from caretrace.protocol.codec import Value
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.members import Change, ProposalCall, Reappoint, VoteOn
 
-T = TypeVar("T")
 # The refusals which say that the change is in force already.
 _IN_FORCE = ("right.same", "office.same")
 
@@ -62,7 +60,9 @@ def is_vote_needed(proposal: Proposal, member: str, *, approve: bool) -> bool:
     return proposal.status != ("accepted" if approve else "rejected")
 
 
-def approve_if_needed(session: Session, member: str, proposal: ProposalCall, submit: Callable[[Value], T]) -> T | None:
+def approve_if_needed[T](
+    session: Session, member: str, proposal: ProposalCall, submit: Callable[[Value], T]
+) -> T | None:
     """Propose a change, or vote for its open proposal. Return what ``submit`` returns; None if neither is needed.
 
     Raises:
@@ -80,7 +80,7 @@ def approve_if_needed(session: Session, member: str, proposal: ProposalCall, sub
     return submit_if_needed(find_payload, submit)
 
 
-def submit_if_needed(find_payload: Callable[[], Value | None], submit: Callable[[Value], T]) -> T | None:
+def submit_if_needed[T](find_payload: Callable[[], Value | None], submit: Callable[[Value], T]) -> T | None:
     """Submit the transaction that is needed, if any. Look again after a refusal: another member may have been faster.
 
     Raises:

@@ -4,7 +4,7 @@ import sys
 import time
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -21,7 +21,6 @@ from cli.layout import format_fields, short_id
 from cli.prompts import confirm
 from cli.summary import StatusMark, Summary
 
-T = TypeVar("T")
 ResultFields = Callable[[Receipt], dict[str, Any]]
 _ANNOUNCED = (
     *("consent.grant", "consent.revoke", "consent.exclude", "consent.end_exclusion"),
@@ -52,7 +51,7 @@ def submit_payload(
     return submit_prepared(session, PreparedTransaction(key, arguments, result_fields, sponsored), dict)
 
 
-def submit_prepared(
+def submit_prepared[T](
     session: Session, prepared: PreparedTransaction[T], fields: Callable[[T], dict[str, Any]]
 ) -> CommandResult:
     """Sign and submit a transaction that the library has prepared, and return the ``fields`` of its result.

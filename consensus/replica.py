@@ -14,7 +14,7 @@ one shows a statement that its log lacks, it *halts*: it follows the others with
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from caretrace.protocol.block import Certificate, Header, VoteType
 from caretrace.protocol.codec import DecodeError, Form, Value, encode
@@ -219,9 +219,6 @@ class Slot:
         self.adopted_ms = None
 
 
-SlotT = TypeVar("SlotT", bound=Slot)
-
-
 @dataclass(frozen=True, slots=True)
 class CommittedBlock:
     """The last committed block: its height, its digest, the digest of its result, and the certificate of both.
@@ -235,7 +232,7 @@ class CommittedBlock:
     certificate: Certificate | None
 
 
-class ReplicaState(Generic[SlotT]):
+class ReplicaState[SlotT: Slot]:
     """What a replica remembers under either protocol.
 
     Attributes:
@@ -417,7 +414,7 @@ class ReplicaState(Generic[SlotT]):
 # --- The steps of a block ---------------------------------------------------------------------------------------------
 
 
-def find_header_error(state: ReplicaState[SlotT], header: Header, leaf_count: int) -> str | None:
+def find_header_error[SlotT: Slot](state: ReplicaState[SlotT], header: Header, leaf_count: int) -> str | None:
     """Return what is wrong with a proposed header, or None. Checks only what needs neither bodies nor state.
 
     The host checks the header's protocol version, which depends on the state.
@@ -435,7 +432,7 @@ def find_header_error(state: ReplicaState[SlotT], header: Header, leaf_count: in
     return None
 
 
-def set_block_to_vote_on(state: ReplicaState[SlotT], block: ProposedBlock) -> None:
+def set_block_to_vote_on[SlotT: Slot](state: ReplicaState[SlotT], block: ProposedBlock) -> None:
     """Make a block the one that this view votes on."""
     state.slot.blocks[block.digest] = block
     state.slot.block = block
@@ -443,7 +440,7 @@ def set_block_to_vote_on(state: ReplicaState[SlotT], block: ProposedBlock) -> No
     block.refused = False
 
 
-def on_block_drafted(state: ReplicaState[SlotT], drafted: BlockDrafted) -> None:
+def on_block_drafted[SlotT: Slot](state: ReplicaState[SlotT], drafted: BlockDrafted) -> None:
     """As the primary: propose the block that the host has built. It needs no check."""
     header = drafted.header
     if state.slot.drafting != (drafted.view, header.height) or state.slot.block is not None:
@@ -457,7 +454,7 @@ def on_block_drafted(state: ReplicaState[SlotT], drafted: BlockDrafted) -> None:
     set_block_to_vote_on(state, ProposedBlock(header, header.digest(), drafted.leaves, drafted.bodies, checked=True))
 
 
-def request_execution(state: ReplicaState[SlotT]) -> None:
+def request_execution[SlotT: Slot](state: ReplicaState[SlotT]) -> None:
     """Ask the host to execute the block as soon as it is checked, while votes are still on their way."""
     slot = state.slot
     block = slot.block if slot.decided is None else slot.blocks.get(slot.decided.digest)
@@ -468,14 +465,14 @@ def request_execution(state: ReplicaState[SlotT]) -> None:
         state.effects.append(ExecuteBlock(block.header, block.leaves))
 
 
-def on_block_executed(state: ReplicaState[SlotT], digest: bytes, result: bytes) -> None:
+def on_block_executed[SlotT: Slot](state: ReplicaState[SlotT], digest: bytes, result: bytes) -> None:
     """Store the result of the outstanding execution."""
     if state.slot.executing == digest:
         state.slot.executing = None
         state.slot.executed = (digest, result)
 
 
-def deliver_decided_block(state: ReplicaState[SlotT]) -> tuple[Certificate, int | None] | None:
+def deliver_decided_block[SlotT: Slot](state: ReplicaState[SlotT]) -> tuple[Certificate, int | None] | None:
     """Deliver the block that a quorum of COMMITs has decided, once it was executed here with the same result.
 
     Return its certificate, and the milliseconds since it was adopted. If this replica lacks the block, ask the host to
@@ -506,10 +503,9 @@ def deliver_decided_block(state: ReplicaState[SlotT]) -> tuple[Certificate, int 
 # --- Starting ---------------------------------------------------------------------------------------------------------
 
 
-RecordT = TypeVar("RecordT")
-
-
-def read_vote_log(state: ReplicaState[SlotT], on_disk: PersistedState, codec: Form[RecordT]) -> list[RecordT] | None:
+def read_vote_log[SlotT: Slot, RecordT](
+    state: ReplicaState[SlotT], on_disk: PersistedState, codec: Form[RecordT]
+) -> list[RecordT] | None:
     """Decode the records of the vote log. If they do not show what we have promised, halt and return None."""
     if not on_disk.is_log_intact:
         state.halt(LOG_LOST)
@@ -527,7 +523,7 @@ def read_vote_log(state: ReplicaState[SlotT], on_disk: PersistedState, codec: Fo
         return None
 
 
-def ask_peers_for_own_last_votes(state: ReplicaState[SlotT], hello_nonce: bytes) -> None:
+def ask_peers_for_own_last_votes[SlotT: Slot](state: ReplicaState[SlotT], hello_nonce: bytes) -> None:
     """Ask the others before the first vote. A single validator has nobody to ask and may vote at once."""
     state.hello_nonce = hello_nonce
     if state.members.position is None or state.halted:
@@ -538,7 +534,7 @@ def ask_peers_for_own_last_votes(state: ReplicaState[SlotT], hello_nonce: bytes)
         broadcast_hello(state)
 
 
-def broadcast_hello(state: ReplicaState[SlotT]) -> None:
+def broadcast_hello[SlotT: Slot](state: ReplicaState[SlotT]) -> None:
     """Ask everybody for the newest statements of our key. Repeated until enough have answered."""
     state.broadcast(Hello(state.members.epoch, state.hello_nonce))
     state.timers.set(HELLO, state.now_ms + HELLO_INTERVAL_MS)
@@ -547,10 +543,7 @@ def broadcast_hello(state: ReplicaState[SlotT]) -> None:
 # --- The replica ------------------------------------------------------------------------------------------------------
 
 
-StateT = TypeVar("StateT", bound=ReplicaState[Any])
-
-
-class Replica(ABC, Generic[StateT]):
+class Replica[StateT: ReplicaState[Any]](ABC):
     """One replica, or an observer. See :class:`consensus.engine.Engine`."""
 
     patience = PATIENCE

@@ -11,11 +11,10 @@ from contextlib import contextmanager
 from functools import cache, lru_cache
 from http.client import IncompleteRead
 from importlib.metadata import version
-from typing import Any, Self
+from typing import Any, Self, override
 from urllib.parse import unquote, urlsplit
 from urllib.request import getproxies, proxy_bypass
 
-from typing import override
 from urllib3 import BaseHTTPResponse, PoolManager, ProxyManager, Retry, exceptions, make_headers
 from urllib3.util import parse_url
 

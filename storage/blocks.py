@@ -27,7 +27,7 @@ from dataclasses import dataclass
 from functools import partial
 from mmap import MAP_PRIVATE, mmap
 from threading import Lock
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -57,9 +57,6 @@ from storage.database import (
     HistoryIncompleteError,
     add_entries_to_batch,
 )
-
-T = TypeVar("T")
-
 
 # The size was limited when the block was checked.
 _LIST: Form[tuple[bytes, ...]] = Form(tuple[bytes, ...], 1 << 30)
@@ -175,7 +172,7 @@ class BlockReader:
                 break
         return tuple(page)
 
-    def _decoded(self, area: bytes, height: int, decode: Callable[[bytes], T]) -> T:
+    def _decoded[T](self, area: bytes, height: int, decode: Callable[[bytes], T]) -> T:
         try:
             return decode(self._stored(area, height))
         except DecodeError as error:
@@ -213,7 +210,7 @@ def _pack_outcomes(outcomes: tuple[bytes, ...], envelopes: tuple[bytes, ...]) ->
     """Encode a block's outcomes. That of a disclosure repeats its transaction's ids, so deflate it against them."""
     if not any(each.startswith(_DISCLOSED, _FIRST_KIND_AT) for each in outcomes):
         return encode(outcomes)
-    return _DEFLATED + encode(tuple(map(_deflate_disclosure, outcomes, envelopes)))
+    return _DEFLATED + encode(tuple(map(_deflate_disclosure, outcomes, envelopes, strict=True)))
 
 
 def _deflate_disclosure(outcome: bytes, envelope: bytes) -> bytes:

@@ -12,10 +12,9 @@ from functools import partial
 from io import BytesIO
 from pathlib import Path
 from types import TracebackType
-from typing import Literal
+from typing import Literal, override
 
 from msgspec import msgpack
-from typing import override
 
 from storage import journal
 

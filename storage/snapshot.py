@@ -242,7 +242,7 @@ class IncomingSnapshot:
         """Open the folder. If it is damaged, start again with an empty one, because all of it can be fetched again."""
         try:
             return cls._open(path, depth)
-        except (DatabaseCorruptError, DecodeError):
+        except DatabaseCorruptError, DecodeError:
             shutil.rmtree(path)
             return cls._open(path, depth)
 
@@ -391,7 +391,7 @@ def is_snapshot_complete(path: Path, genesis: Genesis) -> bool:
                 return False
             check_ledger_format_and_network(database, genesis)
             return True
-    except (DatabaseCorruptError, DatabaseMissingError, LedgerError):
+    except DatabaseCorruptError, DatabaseMissingError, LedgerError:
         shutil.rmtree(path)
         return False
 

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 from threading import Lock, RLock
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from caretrace.merkle.list_tree import EMPTY_ROOT, HASH_BYTES, digest
 from caretrace.merkle.state_tree import (
@@ -40,8 +40,6 @@ from caretrace.protocol.receipt import StateEntry, StateProof
 from storage.database import AREAS, STATE, DatabaseCorruptError, DatabaseReader, add_entries_to_batch
 from storage.subtrees import SubtreeStore, TreeUpgradeHashCache, check_subtree_hash, compute_subtrees
 from storage.tree_files import BucketHashFile
-
-T = TypeVar("T")
 
 # The cache uses up to twice this size.
 VALUES_BYTES_MAX = 32 << 20
@@ -246,7 +244,7 @@ class State:
                 values.put(key, value)
         return value
 
-    def _read_covered(self, index: int, read: Callable[[bool, int, bytes], T]) -> T:
+    def _read_covered[T](self, index: int, read: Callable[[bool, int, bytes], T]) -> T:
         """Call a function that compares stored entries with a bucket: whether it splits, its path, and its hash.
 
         Another thread may have written a block that the tree does not have yet. Its hashes count too.

@@ -67,7 +67,7 @@ class InnerNodeFile:
             return None
         try:
             node = NODE_PREFIX + os.pread(self._descriptor, _CHILDREN_BYTES, self._offset(path))
-        except (OSError, OverflowError):
+        except OSError, OverflowError:
             return None
         return node if digest(node) == expected else None
 
@@ -97,7 +97,7 @@ class InnerNodeFile:
             data = (self._folder / JOURNAL_FILE).read_bytes()
             recorded_root, count = _JOURNAL_HEAD.unpack_from(data)
             nodes = dict(_JOURNAL_NODE.iter_unpack(data[_JOURNAL_HEAD.size :][: count * _JOURNAL_NODE.size]))
-        except (OSError, struct.error):
+        except OSError, struct.error:
             return
         if recorded_root == root:
             self.write(nodes)

@@ -203,7 +203,7 @@ class NodeUsage:
     cpu_s: float
     counted: dict[str, int]
 
-    def __sub__(self, earlier: "NodeUsage") -> "NodeUsage":
+    def __sub__(self, earlier: NodeUsage) -> NodeUsage:
         """Return what the node did since an earlier reading."""
         gained = {name: value - earlier.counted[name] for name, value in self.counted.items()}
         return NodeUsage(self.seconds - earlier.seconds, self.cpu_s - earlier.cpu_s, gained)
@@ -491,7 +491,7 @@ def measure_transactions(cluster: Cluster, machine: MachineProfile, plan: LoadPl
     load = LoadState(people=_populate(nodes, genesis, plan.signers), genesis=genesis, nodes=nodes)
     speed = f" at {plan.rate:g} a second" if plan.rate else ", as fast as possible"
     _tell(f"warming up for {plan.warm_up_s:g} s, then measuring for {plan.seconds:g} s{speed}")
-    before = list(map(_read_usage, nodes, cluster.places))
+    before = list(map(_read_usage, nodes, cluster.places, strict=True))
     disk_before = mean_ledger_size_bytes(cluster)
     rate_before = measure_signature_rate()
     run = partial(run_paced_load, load, plan.rate) if plan.rate else partial(run_saturating_load, load)

@@ -14,7 +14,7 @@ from functools import partial
 from http.client import HTTPException
 from itertools import chain
 from threading import Semaphore
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 from urllib.request import HTTPCookieProcessor, ProxyHandler, Request, build_opener
 
 from caretrace.client.errors import CareTraceError
@@ -25,8 +25,6 @@ from caretrace.protocol.access import DISCLOSED_MAX
 _PHYSICIAN = "ito"
 _REQUESTS_AT_ONCE = 6
 _TIMEOUT_S = 120.0
-
-T = TypeVar("T")
 
 
 class OpenedChart(NamedTuple):
@@ -46,7 +44,7 @@ def _ids(records: list[Json]) -> list[str]:
     return [each["record"] for each in records]
 
 
-def _at_once(calls: Sequence[Callable[[], T]]) -> list[T]:
+def _at_once[T](calls: Sequence[Callable[[], T]]) -> list[T]:
     with ThreadPoolExecutor(len(calls) or 1) as pool:
         return [future.result() for future in [pool.submit(call) for call in calls]]
 

@@ -225,7 +225,7 @@ def load_cluster(folder: Path) -> Cluster:
     except OSError:
         words = f"{folder} contains no test network; create one with: caretrace testnet up"
         raise ClusterError(words, "testnet.not_found") from None
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         raise ClusterError(f"{folder / TESTNET_FILE} is damaged", "testnet.damaged", DAMAGED_HINT) from None
 
 
@@ -236,7 +236,7 @@ def _added_node(home: Path) -> ClusterNode:
     return ClusterNode(name=home.name, home=home.resolve(), http="" if http == "off" else http, p2p=p2p)
 
 
-def start_node(node: ClusterNode) -> "subprocess.Popen[bytes]":
+def start_node(node: ClusterNode) -> subprocess.Popen[bytes]:
     """Start a node in the background; it outlives this command unless ``end_processes`` stops it.
 
     Raises:
@@ -323,7 +323,7 @@ def stop_node(node: ClusterNode, timeout_s: float = 10.0) -> bool:
     return True
 
 
-def end_processes(processes: Sequence["subprocess.Popen[bytes]"], timeout_s: float = 10.0) -> None:
+def end_processes(processes: Sequence[subprocess.Popen[bytes]], timeout_s: float = 10.0) -> None:
     """Stop the nodes that this command has started, all at once."""
     for process in processes:
         process.terminate()
@@ -524,7 +524,7 @@ def _gateway_settings(cluster: Cluster, node: ClusterNode, keys: Path) -> str:
     return "\n".join(lines) + "\n"
 
 
-def start_gateways(cluster: Cluster) -> "list[subprocess.Popen[bytes]]":
+def start_gateways(cluster: Cluster) -> list[subprocess.Popen[bytes]]:
     """Start those of the provider, the EHR and the gateways that are not running."""
     started = []
     for name, command in _gateway_commands(cluster).items():
@@ -653,7 +653,7 @@ def _ask(url: str, form: bytes | None = None) -> Any:
 def _answers(url: str) -> bool:
     try:
         _ask(url)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return True
 

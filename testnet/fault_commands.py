@@ -5,10 +5,10 @@ import signal
 import time
 from collections.abc import Callable
 from pathlib import Path
+from typing import override
 
 import click
 import msgspec
-from typing import override
 
 from caretrace.answers.members import Evidence, EvidencePage
 from caretrace.answers.status import Status

@@ -19,14 +19,13 @@ from hashlib import sha256
 from html import escape
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
-from typing import Any, NamedTuple, Self
+from typing import Any, NamedTuple, Self, override
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
 import msgspec
 from joserfc import jwt
 from joserfc.jwk import ECKey, Key
 from joserfc.jws import JWSRegistry
-from typing import override
 
 KEY_ID = "provider-1"
 SCOPES = "openid fhirUser user/*.rs user/Consent.c"

@@ -97,13 +97,13 @@ def send_relay_command(folder: Path, command: RelayCommand) -> RelayReport | Non
             while piece := connection.recv(_MESSAGE_BYTES_MAX):
                 response += piece
             return msgspec.json.decode(response, type=RelayReport)
-        except (FileNotFoundError, ConnectionRefusedError):
+        except FileNotFoundError, ConnectionRefusedError:
             return None
         except (OSError, msgspec.DecodeError) as error:
             raise ClusterError(f"the relay of {folder} does not answer: {error}") from None
 
 
-def start_relay(cluster: Cluster) -> "subprocess.Popen[bytes] | None":
+def start_relay(cluster: Cluster) -> subprocess.Popen[bytes] | None:
     """Start the relay in the background, if the network has one and it does not run; no connection is cut at first.
 
     Raises:

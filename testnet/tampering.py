@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from testnet.byzantine import TamperedTransaction
 
 
-def tamper_and_verify_ledger(cluster: Cluster, node: ClusterNode) -> "tuple[TamperedTransaction, LedgerDamage]":
+def tamper_and_verify_ledger(cluster: Cluster, node: ClusterNode) -> tuple[TamperedTransaction, LedgerDamage]:
     """Stop a node, forge its ledger, and verify it. The forged ledger is removed, so the node fetches the true one.
 
     Raises:

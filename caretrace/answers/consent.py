@@ -57,7 +57,7 @@ class Provision(Struct, kw_only=True):
     records: list[Id]
     days: Days
     # Its exceptions.
-    provisions: list["Provision"]
+    provisions: list[Provision]
     labels: list[str] = []
 
 
@@ -183,7 +183,7 @@ class ReadCheck(Struct, kw_only=True):
     # The position of the provision that has decided, such as "provision 2.1".
     provision: Omittable[str] = UNSET
     because: Omittable[str] = UNSET
-    sealed: Omittable["SealedCheck"] = UNSET
+    sealed: Omittable[SealedCheck] = UNSET
     height: Omittable[int] = UNSET
 
 

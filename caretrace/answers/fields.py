@@ -1,13 +1,11 @@
 """The types of fields that all responses share."""
 
 from datetime import datetime
-from typing import Annotated, TypeAlias, TypeVar
+from typing import Annotated
 
 from msgspec import Meta, UnsetType
 
-T = TypeVar("T")
-
-Omittable: TypeAlias = T | UnsetType
+type Omittable[T] = T | UnsetType
 """A field that the JSON lacks while it is ``UNSET``, which counts as false. ``None``, in contrast, is ``null``."""
 
 Did = Annotated[str, Meta(description="a person's DID")]

@@ -5,7 +5,6 @@ each field. So a new field needs a rule there too, or a place in its ``NODES_WOR
 """
 
 from datetime import datetime
-from typing import TypeVar
 
 import msgspec
 from msgspec import UNSET, Struct
@@ -14,10 +13,10 @@ from caretrace.answers.fields import Did, Hex, Id, Omittable, Time
 from caretrace.answers.members import ProposedChange
 from caretrace.answers.status import LostPeriod
 
-Moment = TypeVar("Moment", int, str)
 
-
-def time_in_period(time: Moment, claimed: Moment | None, first: Moment, last: Moment | None) -> Moment | None:
+def time_in_period[Moment: (int, str)](
+    time: Moment, claimed: Moment | None, first: Moment, last: Moment | None
+) -> Moment | None:
     """Return the time by which an entry is in a period, inclusive; None if it is not.
 
     What happened without a quorum is in the period of its ``claimed`` time, and also in that of its report, so that a

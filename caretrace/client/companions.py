@@ -7,7 +7,7 @@ the delegates. A companion is recognised by its purposes, and ends when no exclu
 
 import dataclasses
 from collections.abc import Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -25,12 +25,11 @@ from caretrace.operations.people import PERSON, PersonQuestion
 from caretrace.protocol.consent import EndExclusion, Exclude, ExclusionSet, Provision
 from caretrace.protocol.ids import IdKind
 
-T = TypeVar("T")
 _PURPOSES = ("FAMRQT", "PATRQT")
 """A holder tests both for each read of a delegate."""
 
 
-def with_companion(session: Session, prepared: PreparedTransaction[T]) -> PreparedTransaction[T]:
+def with_companion[T](session: Session, prepared: PreparedTransaction[T]) -> PreparedTransaction[T]:
     """Add the companion of a new exclusion, if it needs one. A failed lookup does not prevent the exclusion."""
     key, exclusion = prepared.key, prepared.arguments
     if not (key and isinstance(exclusion, Exclude) and _is_against_everybody(exclusion.provision)):

@@ -7,9 +7,7 @@ in ``caretrace.protocol.refusals``, and the ending ``.not_found``. The exit code
 from collections.abc import Iterator
 from contextlib import contextmanager
 from enum import IntEnum
-from typing import Any, Self, cast
-
-from typing import override
+from typing import Any, Self, cast, override
 
 
 class Exit(IntEnum):

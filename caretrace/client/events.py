@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Callable, Iterator
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.fetching import TRANSIENT_ERRORS
@@ -17,10 +17,7 @@ class _Block(Protocol):
     def height(self) -> int: ...
 
 
-B = TypeVar("B", bound=_Block)
-
-
-def stream_blocks_until_node_stops(
+def stream_blocks_until_node_stops[B: _Block](
     node: NodeClient, after: int | None, block_type: type[B], on_open: Callable[[], None]
 ) -> Iterator[B]:
     """Yield the blocks above a height, or else the new ones, until the node stops.
@@ -37,7 +34,7 @@ def stream_blocks_until_node_stops(
             yield block
 
 
-def follow_blocks(node: NodeClient, after: int, block_type: type[B], retry_for_s: float) -> Iterator[B]:
+def follow_blocks[B: _Block](node: NodeClient, after: int, block_type: type[B], retry_for_s: float) -> Iterator[B]:
     """Yield each block above a height once, in order. If the connection ends, connect again and continue.
 
     Raises:
@@ -62,7 +59,7 @@ def follow_blocks(node: NodeClient, after: int, block_type: type[B], retry_for_s
         time.sleep(_PAUSE_S)
 
 
-def _messages(node: NodeClient, after: int | None, block_type: type[B]) -> Iterator[B | None]:
+def _messages[B: _Block](node: NodeClient, after: int | None, block_type: type[B]) -> Iterator[B | None]:
     """Yield the block of each server-sent event that has one, and None for other events, such as keep-alives."""
     headers = {} if after is None else {"Last-Event-ID": str(after)}
     fields: dict[bytes, bytes] = {}

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from math import inf
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import IO, TypeVar
+from typing import IO
 
 from caretrace.answers.record import CopyProgress
 from caretrace.client.errors import CareTraceError, Exit
@@ -21,7 +21,6 @@ from caretrace.client.http import Json, NodeClient, convert_response
 from caretrace.operations.access import CIPHERTEXT
 from caretrace.operations.record import COPY_RECORD
 
-T = TypeVar("T")
 _PAUSE_S = 0.5
 # Temporary errors, after which the same request is sent again: the node restarts, or a connection breaks.
 TRANSIENT_ERRORS = {
@@ -140,7 +139,7 @@ def _until_whole(
             time.sleep(_PAUSE_S)
 
 
-def retry_on_transient_errors(send_request: Callable[[], T], retry_for_s: float) -> T:
+def retry_on_transient_errors[T](send_request: Callable[[], T], retry_for_s: float) -> T:
     """Repeat a request after temporary errors, until it is answered. Repeating it must be harmless.
 
     Raises:

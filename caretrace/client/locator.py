@@ -81,7 +81,7 @@ class NodeAndWalletLocator:
             if named or os.access(".", os.X_OK, effective_ids=True):
                 raise
             return None
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             if named:
                 raise usage_error(f"there is no test network in {folder}", "caretrace testnet up") from None
             return None

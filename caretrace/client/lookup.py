@@ -24,7 +24,7 @@ from caretrace.keys.keyfile import KeyFileMissingError
 from caretrace.operations.ledger import RESOLVE, STATE, TRANSACTION, OneKey, OneTransaction
 from caretrace.operations.members import MEMBER, OneMember
 from caretrace.operations.node import STATUS
-from caretrace.operations.operation import A, Operation, Q
+from caretrace.operations.operation import Operation
 from caretrace.operations.people import PERSON, PersonQuestion
 from caretrace.protocol.block import CERTIFICATE, HEADER, RESULT
 from caretrace.protocol.codec import DecodeError, encode
@@ -234,7 +234,7 @@ def find_signer_and_patient(
     return key, patient, None if patient == encode_did(key.did) else parse_did(patient)
 
 
-def call_operation(session: Session, operation: Operation[Q, A], request: Q) -> tuple[A, Json]:
+def call_operation[Q: msgspec.Struct, A](session: Session, operation: Operation[Q, A], request: Q) -> tuple[A, Json]:
     """Return the response to an operation, with all pages of a list. The raw JSON also has newer nodes' fields.
 
     Raises:
@@ -256,7 +256,7 @@ def call_operation(session: Session, operation: Operation[Q, A], request: Q) -> 
     return convert_response({"next": None} | fields, operation.answer), fields
 
 
-def iter_list_entries(
+def iter_list_entries[Q: msgspec.Struct, A](
     session: Session, operation: Operation[Q, Any], request: Q, entry_type: type[A]
 ) -> Iterator[tuple[A, Json]]:
     """Yield each entry of a list with its fields. Unlike ``call_operation``, it fetches pages lazily."""

@@ -25,7 +25,7 @@ from io import BytesIO
 from itertools import groupby, repeat
 from operator import attrgetter, call
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from caretrace.answers.access import DisclosedRead, DisclosedReads, ServedRead, ServedReads
 from caretrace.answers.consent import ReadsCheck
@@ -92,7 +92,6 @@ _LATE_S = 3.0
 """After a broken connection, a disclosure has this long to appear before its records are requested again."""
 
 
-T = TypeVar("T")
 Result = Reading | CareTraceError
 _Jobs = dict[str, Callable[[], Result]]
 """By record: what is left to do once the ledger has its read."""
@@ -437,7 +436,7 @@ def _rounds(wanted: Sequence[RecordToRead]) -> Iterator[Sequence[RecordToRead]]:
         yield from _split(list(group), CHECKED_MAX)
 
 
-def _split(items: Sequence[T], length: int) -> list[Sequence[T]]:
+def _split[T](items: Sequence[T], length: int) -> list[Sequence[T]]:
     return [items[start : start + length] for start in range(0, len(items), length)]
 
 

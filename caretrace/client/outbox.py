@@ -104,7 +104,7 @@ class Outbox:
         """The files that ``entries`` has skipped: they are damaged, or come from a later release."""
 
     @property
-    def undecided_emergencies(self) -> "Outbox":
+    def undecided_emergencies(self) -> Outbox:
         """The emergencies whose commands have given up. Only another try for the same patient sends one again."""
         return Outbox(self.folder / "emergencies")
 
@@ -196,7 +196,7 @@ class Outbox:
                 return kept
         except FileNotFoundError:
             return None
-        except (OSError, msgspec.DecodeError, UnicodeDecodeError, RecursionError, DecodeError):
+        except OSError, msgspec.DecodeError, UnicodeDecodeError, RecursionError, DecodeError:
             pass
         self.unreadable.append(path)
         return None

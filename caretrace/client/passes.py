@@ -35,7 +35,7 @@ def sign_passes(
     """Sign a pass for each of the patient's DIDs that another hospital may have log entries for, or ``only`` some."""
     try:
         own = session.wallet.keys()
-    except (CareTraceError, OSError, RuntimeError):
+    except CareTraceError, OSError, RuntimeError:
         return []  # Without a wallet, the access history says which hospitals were not asked.
     first = fetch_coverage(session, patient, [])
     signers = {encode_did(key.did) for key in own}.intersection((*first.patients, session.caller or ""))

@@ -6,7 +6,6 @@ this module repeats their keys, such as ``member/``, and the order of their firs
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TypeVar
 
 import msgspec
 
@@ -14,8 +13,6 @@ from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.lookup import fetch_state_receipt
 from caretrace.client.session import Session
 from caretrace.protocol.codec import Bytes32, DecodeError
-
-E = TypeVar("E")
 
 
 class EntryStart(msgspec.Struct, array_like=True):
@@ -41,7 +38,7 @@ class ProvenState:
         self._session = session
         self.times_ms = list[int]()
 
-    def entry(self, state_key: bytes, form: type[E]) -> E | None:
+    def entry[E](self, state_key: bytes, form: type[E]) -> E | None:
         """Return the first fields of an entry; None if the state has none."""
         proven = fetch_state_receipt(self._session, state_key)[1]
         self.times_ms.append(proven.header.time_ms)

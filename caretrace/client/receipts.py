@@ -2,8 +2,6 @@
 
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import TypeVar
-
 from typing import override
 
 from caretrace.client.errors import CareTraceError, Exit
@@ -12,8 +10,6 @@ from caretrace.client.times import datetime_from_ms
 from caretrace.operations.ledger import RECEIPT_FILE
 from caretrace.protocol.block import single_events
 from caretrace.protocol.receipt import Proven
-
-E = TypeVar("E")
 
 
 @dataclass(frozen=True)
@@ -63,11 +59,11 @@ class Receipt:
         """The members whose validators have signed the block."""
         return self.proven.signers
 
-    def events_of(self, kind: type[E]) -> list[E]:
+    def events_of[E](self, kind: type[E]) -> list[E]:
         """Return all events of one kind in the outcome; a transaction for several records has one for each."""
         return [event for event in single_events(self.proven.outcome) if isinstance(event, kind)]
 
-    def event(self, kind: type[E]) -> E:
+    def event[E](self, kind: type[E]) -> E:
         """Return the first event of this kind in the outcome.
 
         Raises:

@@ -4,7 +4,7 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from secrets import token_urlsafe
-from typing import IO, TypeVar
+from typing import IO
 from urllib.parse import quote
 
 from caretrace.answers.record import FiledRecord
@@ -18,8 +18,6 @@ from caretrace.operations.operation import IDEMPOTENCY_HEADER
 from caretrace.operations.record import FILE_RECORDS, WITHDRAW_RECORD, RecordWithdrawal
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RecordAmended, RecordRegistered
-
-T = TypeVar("T")
 
 
 def upload_record_content(
@@ -157,7 +155,7 @@ def new_record_from_receipt(receipt: Receipt, deposited: FiledRecord) -> NewReco
     return NewRecord(deposited.record, tuple(deposited.guesses), receipt, deposited.duplicate_of or None)
 
 
-def retry_with_new_record_id(record: str, work: Callable[[str], T]) -> tuple[T, str]:
+def retry_with_new_record_id[T](record: str, work: Callable[[str], T]) -> tuple[T, str]:
     """Run ``work`` on a record. If its custodian has ingested it again, use the new id, and return a notice too."""
     try:
         return work(record), ""

@@ -42,7 +42,7 @@ def read_rows(path: Path, column: str) -> list[list[str]]:
     with path.open(encoding=_encoding_of(path), errors="replace", newline="") as text:
         try:
             return [row.cells for row in _table_with(column, text).rows() if any(row.cells)]
-        except (NoHeaderError, TableError):
+        except NoHeaderError, TableError:
             return []
 
 
@@ -59,7 +59,7 @@ def copy_only_patients(path: Path, patients: Collection[str], target: IO[bytes])
                 is_clean &= patient is not None
                 if not patient or patient in patients:
                     target.write(text.encode(encoding, _BYTES_AS_THEY_ARE))
-    except (NoHeaderError, TableError, UnicodeError):
+    except NoHeaderError, TableError, UnicodeError:
         target.seek(0)
         target.truncate()
         with path.open("rb") as file:

@@ -25,7 +25,6 @@ from contextlib import suppress
 from copy import copy
 from functools import cached_property, lru_cache
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -49,8 +48,6 @@ from caretrace.operations.people import PERSON
 from caretrace.protocol.epochs import Epochs, load_epochs
 from caretrace.protocol.genesis import Genesis, load_file
 from caretrace.protocol.receipt import Proven, ReceiptError, verify_receipt
-
-T = TypeVar("T")
 
 
 class ProtocolVersion(msgspec.Struct):
@@ -233,12 +230,12 @@ class Session:
             return error.code == "signature.unknown_key"
         return from_hex(person.signing_key) != key.signing_key
 
-    def asking_as(self, did: str) -> "Session":
+    def asking_as(self, did: str) -> Session:
         """Return a session that asks the same node as another DID, if the wallet has its key. The node sees both."""
         key = self.key_of_did(did)
         return self._asking_with(key) if key else copy(self)
 
-    def _asking_with(self, key: Key) -> "Session":
+    def _asking_with(self, key: Key) -> Session:
         other = copy(self)
         other.view = MemberFilterState(self.view.viewer and f"member {encode_did(key.did)}")
         other.socket_asker = copy(self.socket_asker)
@@ -271,7 +268,7 @@ class Session:
     def _ask_sponsor(self, did: str) -> _Sponsor:
         return _Sponsor(self.node.get(PERSON.path(did=did), Person, keys="true").member)
 
-    def _ask_or_recall(self, ask: Callable[[], T], form: type[T], subject: str) -> T:
+    def _ask_or_recall[T](self, ask: Callable[[], T], form: type[T], subject: str) -> T:
         try:
             self.require_node()
             return ask()

@@ -4,7 +4,6 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-
 from typing import override
 
 from caretrace.client.behind import describe_old_state, known_until, marking_errors_of_old_state

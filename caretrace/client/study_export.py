@@ -32,7 +32,7 @@ from itertools import chain, groupby, islice
 from pathlib import Path
 from secrets import token_bytes
 from time import sleep
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -66,9 +66,6 @@ from caretrace.operations.operation import NoQuestion
 from caretrace.operations.study import EXPORT_STEP, EXPORTING_HOSPITALS, STUDIES, STUDY, OneStudy
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import EXPORT_PAGE, EXPORT_SINCE, PLAIN_PLAN, CohortPulled, PullCohort
-
-T = TypeVar("T")
-M = TypeVar("M", ExportAuditProgress, ParticipantRoster, LeaverList, ExportChunk)
 
 RESUME_MS = 11 * 3600 * 1000
 """An older export begins again, because its records are out of date."""
@@ -129,7 +126,9 @@ class _ExportClient:
         self._departed = found.departed
         return found.hospitals
 
-    def fetch(self, member: str, form: type[M], nonce: bytes, **place: object) -> bytes:
+    def fetch[M: (ExportAuditProgress, ParticipantRoster, LeaverList, ExportChunk)](
+        self, member: str, form: type[M], nonce: bytes, **place: object
+    ) -> bytes:
         question = {"member": member, "step": _STEPS[form], "nonce": nonce.hex(), **place}
         ask = partial(self._session.node.post, EXPORT_STEP.path(study=self._study), question, SealedExportStep)
         for _ in range(_ASKS_MAX - 1):
@@ -140,7 +139,9 @@ class _ExportClient:
                     raise
         return from_hex(ask().sealed)
 
-    def open(self, member: str, sealed: bytes, form: type[M], nonce: bytes, place: int | str) -> M:
+    def open[M: (ExportAuditProgress, ParticipantRoster, LeaverList, ExportChunk)](
+        self, member: str, sealed: bytes, form: type[M], nonce: bytes, place: int | str
+    ) -> M:
         about = (self._session.genesis.chain_id, IdKind.STUDY.parse(self._study))
         with reporting_decryption_errors():
             message = decrypt_signed_study_message(self._sealing, [self._key_of(member)], *about, sealed, form)
@@ -154,7 +155,9 @@ class _ExportClient:
             )
         return message
 
-    def pages(self, member: str, form: type[M]) -> Iterator[M]:
+    def pages[M: (ExportAuditProgress, ParticipantRoster, LeaverList, ExportChunk)](
+        self, member: str, form: type[M]
+    ) -> Iterator[M]:
         """Yield the pages of a hospital's progress in writing trail entries, or of its participant list."""
         nonce = token_bytes(16)
         start = 0
@@ -382,7 +385,7 @@ def _continued(members: _ExportClient, folder: Path) -> _Plan | None:
     """Return the interrupted export in a folder, if it is recent and its chunks are for the participants' entries."""
     try:
         run = msgspec.json.decode((folder / "run.json").read_bytes(), type=_Run)
-    except (FileNotFoundError, msgspec.DecodeError):
+    except FileNotFoundError, msgspec.DecodeError:
         return None
     if time.time() * 1000 - run.time_ms > RESUME_MS:
         return None
@@ -418,7 +421,7 @@ def _unlocked(
         raise _changed()
 
 
-def _at_least(least: int, patients: Iterator[T], parts: _ChunkStore) -> Iterator[T]:
+def _at_least[T](least: int, patients: Iterator[T], parts: _ChunkStore) -> Iterator[T]:
     """Yield the patients only if there are enough. The error does not say how many, or whether there are any."""
     first = list(islice(patients, least))
     if len(first) < least:

@@ -142,7 +142,7 @@ class StudyExportFolder:
         self._kept_file = folder / ".export.json"
         try:
             self._kept = msgspec.json.decode(self._kept_file.read_bytes(), type=_ExportState)
-        except (FileNotFoundError, msgspec.DecodeError):
+        except FileNotFoundError, msgspec.DecodeError:
             self._kept = _ExportState("" if any(folder.iterdir()) else study, 0)
         if self._kept.study != study:
             detail = f"{folder} contains files that are not an export of this study"
@@ -344,7 +344,7 @@ class _Tables:
                 try:
                     kind = TYPES[TYPES.index(view["resourceType"])]
                     rows = list(_rows(view, pseudonym, hospital))
-                except (AttributeError, KeyError, TypeError, ValueError):
+                except AttributeError, KeyError, TypeError, ValueError:
                     detail = f"{hospital} has sent a de-identified record that this release does not understand"
                     hint = "install the newest release"
                     raise CareTraceError("node.bad_answer", detail, exit_code=Exit.UNVERIFIED, hint=hint) from None

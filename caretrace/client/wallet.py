@@ -323,7 +323,7 @@ class Wallet:
         try:
             with path.open("rb") as file:
                 return msgspec.json.decode(file.read(_PIN_BYTES_MAX), type=PinnedNetwork)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise CareTraceError(

@@ -26,7 +26,6 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from msgspec.structs import replace
 
@@ -64,11 +63,8 @@ _WAIT_STEP_S = 20.0
 _NOT_KEPT = ("access.emergency", "access.vouch", "identity.finish_recovery")
 
 
-T = TypeVar("T")
-
-
 @dataclass(frozen=True)
-class PreparedTransaction(Generic[T]):
+class PreparedTransaction[T]:
     """A transaction that is ready to be signed, and how to read its result.
 
     Attributes:
@@ -87,7 +83,7 @@ class PreparedTransaction(Generic[T]):
     companions: tuple[Value, ...] = ()
 
 
-def commit_prepared(session: Session, prepared: PreparedTransaction[T]) -> T:
+def commit_prepared[T](session: Session, prepared: PreparedTransaction[T]) -> T:
     """Sign a transaction, send it, wait for its commit, and return its result.
 
     Raises:

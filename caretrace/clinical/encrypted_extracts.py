@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from decimal import Decimal
 from hashlib import sha256
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import msgspec
 from nacl.exceptions import CryptoError
@@ -25,8 +25,6 @@ from caretrace.clinical.extracts import derive_from_secret, pseudonym_of, to_jso
 from caretrace.keys.encryption import open_research, seal_research
 from caretrace.protocol.codec import Bytes16, Bytes32, DecodeError, Form, MemberName, Uint, Value, encode
 from caretrace.protocol.signatures import SignatureError, SigningKey, sign, verify_signature
-
-T = TypeVar("T", bound=Value)
 
 SEALED_BYTES_MAX = 3 << 19
 _SIGNATURE_BYTES = 64
@@ -47,7 +45,7 @@ def sign_and_encrypt_study_message(
     return seal_research(reader, sign(service_seed, _preimage(chain_id, subject, body)) + body, b"data" + subject)
 
 
-def decrypt_signed_study_message(
+def decrypt_signed_study_message[T: Value](
     key: bytes, service_keys: Iterable[bytes], chain_id: bytes, subject: bytes, encrypted: bytes, form: type[T]
 ) -> T:
     """Decrypt and verify a message that one of some members has signed.

@@ -25,7 +25,7 @@ def read_certificates(path: Path) -> str:
         try:
             text = convert(data)
             ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=text)
-        except (ssl.SSLError, ValueError):
+        except ssl.SSLError, ValueError:
             continue
         return text
     raise CertificateError(f"{path} holds no certificate as PEM, DER or PKCS #7")
@@ -62,7 +62,7 @@ def read_with_key(path: Path, key_file: Callable[[], Path], password: Callable[[
             chain = read_certificates(path).encode()
             data = _ascii(data if b"PRIVATE KEY" in _ascii(data) else _content(path := key_file()))
             key = serialization.load_pem_private_key(data, password() if b"ENCRYPTED" in data else None)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise CertificateError(f"{path} has no key that can be read, or its password is wrong") from None
     return chain + key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
 

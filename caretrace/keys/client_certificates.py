@@ -35,7 +35,7 @@ class TrustedClients:
         """Return the file without the ``chain_issuers``."""
         return b"".join(certificate.public_bytes(Encoding.PEM) for certificate in self.intended)
 
-    def still_trusts(self, client: x509.Certificate, earlier: "TrustedClients") -> bool:
+    def still_trusts(self, client: x509.Certificate, earlier: TrustedClients) -> bool:
         """Tell whether a client that passed a handshake with an ``earlier`` file is sure to be trusted by this one."""
         if earlier is self or set(earlier.listed) <= set(self.listed):
             return True
@@ -62,7 +62,7 @@ def format_subjects(certificates: Iterable[x509.Certificate]) -> str:
 def _extension_values(certificate: x509.Certificate) -> list[x509.ExtensionType]:
     try:
         return [extension.value for extension in certificate.extensions]
-    except (ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+    except ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType:
         # OpenSSL is more lenient than this parser, and it alone decides in a handshake.
         return []
 

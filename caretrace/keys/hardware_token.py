@@ -53,7 +53,7 @@ class TokenUri:
     attributes: dict[str, bytes]
 
     @classmethod
-    def parse(cls, text: str) -> "TokenUri":
+    def parse(cls, text: str) -> TokenUri:
         """Read a URI.
 
         Raises:
@@ -86,7 +86,7 @@ class TokenUri:
         source = self.text("pin-source")
         return Path(source.removeprefix("file:")) if source else None
 
-    def with_new_key(self, label: str) -> "TokenUri":
+    def with_new_key(self, label: str) -> TokenUri:
         """Return the URI for a key that this token does not have yet."""
         key_id = secrets.token_bytes(8)
         key = {"object": f"{label}-{key_id.hex()}".encode(), "id": key_id, "type": b"private"}
@@ -298,7 +298,7 @@ def _read_pin(uri: TokenUri) -> str:
         with source.open("rb") as file:
             pin = file.read(_PIN_BYTES_MAX).decode("utf-8-sig").rstrip("\r\n") if uri.pin_file else None
         pin = getpass.getpass(f"PIN of {uri.describe_token()}: ") if pin is None else pin
-    except (OSError, UnicodeDecodeError, EOFError):
+    except OSError, UnicodeDecodeError, EOFError:
         pin = ""
     if not pin:
         hint = "" if uri.pin_file else ". Without a terminal, add pin-source=FILE to the URI"

@@ -301,7 +301,7 @@ def load_key_file(path: Path) -> KeyFile:
         raise KeyFileNotPrivateError(str(error)) from None
     try:
         content = _decode(data)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         raise KeyFileDamagedError(f"{path} is not a key file, or it is damaged") from None
     plain = msgspec.to_builtins(content)
     plain.pop("checksum")

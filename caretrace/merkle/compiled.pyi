@@ -1,8 +1,8 @@
 from collections.abc import Callable, Mapping
-from typing import Any, TypeAlias
+from typing import Any
 
-_Subtrees: TypeAlias = dict[int, tuple[bytes, bytes]]
-_Load: TypeAlias = Callable[[int, bytes], bytes]
+type _Subtrees = dict[int, tuple[bytes, bytes]]
+type _Load = Callable[[int, bytes], bytes]
 
 SOURCE: str
 

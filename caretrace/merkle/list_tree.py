@@ -154,6 +154,6 @@ class Frontier:
             current = node_hash(peak, current)
         return current
 
-    def copy(self) -> "Frontier":
+    def copy(self) -> Frontier:
         """Return an independent copy, to compute a root with leaves that may be dropped later."""
         return Frontier(self.size, self.peaks)

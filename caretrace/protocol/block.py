@@ -298,7 +298,7 @@ class RawOutcome(Value, frozen=True):
         """
         try:
             kinds = [_decode_kind(event).kind for event in self.events]
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             raise DecodeError("bytes.malformed", "an event has no kind") from None
         known = tuple(event for event, kind in zip(self.events, kinds, strict=True) if kind in EVENT_KINDS)
         outcome = OUTCOME.decode(encode(RawOutcome(self.source, self.id, self.code, known)))

@@ -8,11 +8,10 @@ from base64 import b32decode, b32encode
 from collections.abc import Callable
 from functools import lru_cache
 from hashlib import sha256
-from typing import Annotated, Any, Generic, Literal, TypeVar
+from typing import Annotated, Any, Literal, override
 
 import msgpack
 import msgspec
-from typing import override
 
 UINT_MAX = 2**63 - 1
 PLACE_LENGTH_MAX = 64
@@ -27,7 +26,6 @@ Address = Annotated[str, msgspec.Meta(pattern=r"\A/[A-Za-z0-9._:%/-]{1,255}\Z")]
 Addresses = Annotated[tuple[Address, ...], msgspec.Meta(max_length=8)]
 Role = Literal["observer", "validator"]
 
-T = TypeVar("T")
 encode: Callable[[Any], bytes] = msgspec.msgpack.Encoder().encode
 """Encodes a value in its canonical form."""
 
@@ -50,7 +48,7 @@ class Value(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=
     """A closed record that is encoded as an array of its fields, in order."""
 
 
-class Form(Generic[T]):
+class Form[T]:
     """The encoding of one type, with its maximum size."""
 
     def __init__(self, value_type: Any, size_bytes_max: int) -> None:

@@ -62,7 +62,7 @@ class Provision(Value, frozen=True, kw_only=True):
     tags: Annotated[tuple[Tag, ...], _Few] = ()
     records: Annotated[tuple[Bytes32, ...], _Few] = ()
     days: Period = ALWAYS
-    provisions: Annotated[tuple["Provision", ...], _Few] = ()
+    provisions: Annotated[tuple[Provision, ...], _Few] = ()
 
     def __post_init__(self) -> None:
         """Refuse a tree with more than PROVISION_DEPTH_MAX levels. This runs for each provision, the innermost first.

@@ -5,7 +5,7 @@ A method is declared by ``@method`` on its payload, an event by its class attrib
 
 from collections.abc import Callable, Mapping
 from types import UnionType
-from typing import Any, ClassVar, Generic, Protocol, TypeVar, TypeVarTuple, overload
+from typing import Any, ClassVar, Protocol, overload
 
 import msgspec
 
@@ -18,7 +18,6 @@ if IS_COMPILED:
 # --- Methods and events -----------------------------------------------------------------------------------------------
 
 ARGUMENTS_BYTES_MAX = 12 * 1024
-Arguments = TypeVar("Arguments", bound=Value)
 
 
 class Method(msgspec.Struct, frozen=True, gc=False, kw_only=True):
@@ -52,7 +51,7 @@ DECLARED: dict[type[Value], Method] = {}
 """The methods by their arguments, as far as their modules are imported; ``transaction`` imports them all."""
 
 
-def method(
+def method[Arguments: Value](
     name: str,
     *,
     signers: str,
@@ -103,9 +102,6 @@ class EventBase(Value, frozen=True):
 # ``MEMBERS = Table(Key("member").by_name("name"), MemberEntry, "A member")`` declares the entries ``member/<name>``.
 # ``MEMBERS.get(state, name)`` then reads one, and ``MEMBERS.put(entry, name)`` returns the write that stores it.
 
-V = TypeVar("V")
-Default = TypeVar("Default")
-Parts = TypeVarTuple("Parts")
 Writes = dict[bytes, bytes | None]
 """New values by key. None removes an entry."""
 
@@ -135,7 +131,7 @@ class Layer(dict[bytes, bytes | None]):
         self.__missing__ = below
 
 
-class Key(Generic[*Parts]):
+class Key[*Parts]:
     """The form of a table's keys: a word, a slash, and parts of fixed width. The last part may be a name instead.
 
     So different entries never have the same key.
@@ -147,24 +143,24 @@ class Key(Generic[*Parts]):
 
     __slots__ = ("text", "word")
 
-    def __init__(self: "Key[()]", word: str) -> None:
+    def __init__(self: Key[()], word: str) -> None:
         """Create a key without parts. ``by_id``, ``by_number`` and ``by_name`` return a key with one more part."""
         self.text = f"{word}/"
         self.word = self.text.encode()
 
-    def by_id(self, part: str) -> "Key[*Parts, bytes]":
+    def by_id(self, part: str) -> Key[*Parts, bytes]:
         """Add 32 bytes: an id, a public key or a digest."""
         return self._by(f"<{part} 32>")
 
-    def by_number(self, part: str) -> "Key[*Parts, int]":
+    def by_number(self, part: str) -> Key[*Parts, int]:
         """Add a number, as 8 bytes, big-endian."""
         return self._by(f"<{part} 8>")
 
-    def by_name(self, part: str) -> "Key[*Parts, str]":
+    def by_name(self, part: str) -> Key[*Parts, str]:
         """Add a name. Names differ in length, so nothing may follow."""
         return self._by(f"<{part}>")
 
-    def _by(self, part: str) -> "Key[*tuple[Any, ...]]":
+    def _by(self, part: str) -> Key[*tuple[Any, ...]]:
         longer: Key[*tuple[Any, ...]] = Key("")
         longer.text = self.text + part
         longer.word = self.word
@@ -186,7 +182,7 @@ def _raw(part: Any) -> bytes:
     return raw
 
 
-class _Decoded(dict[bytes, V]):
+class _Decoded[V](dict[bytes, V]):
     """Decodes the values of one table. It caches short values, because a block reads each of them several times."""
 
     def __init__(self, form: Any) -> None:
@@ -218,7 +214,7 @@ def _getter(word: bytes, decoded: Mapping[bytes, Any], default: Any, /) -> Any:
 make_key, getter = (compiled.make_key, compiled.getter) if IS_COMPILED else (_make_key, _getter)  # type: ignore[possibly-undefined]
 
 
-class Table(Generic[V, Default, *Parts]):
+class Table[V, Default, *Parts]:
     """Entries of one form. If there is no entry, ``get`` returns the declared default, or else None.
 
     This program wrote all values, and the state verifies them. So a value that cannot be decoded is a bug or damage.
@@ -233,10 +229,10 @@ class Table(Generic[V, Default, *Parts]):
     __slots__ = ("_decoded", "_default", "about", "form", "get", "key")
 
     @overload
-    def __init__(self: "Table[V, None, *Parts]", key: Key[*Parts], form: type[V] | UnionType, about: str) -> None: ...
+    def __init__(self: Table[V, None, *Parts], key: Key[*Parts], form: type[V] | UnionType, about: str) -> None: ...
     @overload
     def __init__(
-        self: "Table[V, V, *Parts]", key: Key[*Parts], form: type[V] | UnionType, about: str, *, default: V
+        self: Table[V, V, *Parts], key: Key[*Parts], form: type[V] | UnionType, about: str, *, default: V
     ) -> None: ...
     def __init__(self, key: Key[*Parts], form: Any, about: str, *, default: Any = None) -> None:
         self.key = key

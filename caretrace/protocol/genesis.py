@@ -316,7 +316,7 @@ def parse_file(data: bytes) -> tuple[bytes, dict[str, bytes]]:
         is_same = json.dumps(content, sort_keys=True) == json.dumps(rendered, sort_keys=True)
     except GenesisError:
         raise
-    except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
+    except ValueError, KeyError, TypeError, AttributeError, RecursionError:
         raise GenesisError("not a genesis file") from None
     if not is_same:
         raise GenesisError("its readable text differs from the bytes that founders sign; get a new copy from a member")

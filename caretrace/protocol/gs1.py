@@ -146,7 +146,7 @@ def calendar_date(text: str, this_year: int, field: str = "expiry") -> date:
         year += 100
     try:
         return date(year, month, day or monthrange(year, month)[1])
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         raise Gs1Error(field, "there is no such day") from None
 
 

@@ -6,7 +6,7 @@ of its lot, its series and itself. A verifier without a node calls it on proved 
 
 from collections.abc import Sequence
 from itertools import pairwise
-from typing import Annotated, Any, Literal, NamedTuple, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -149,7 +149,7 @@ class HoldingEntry(Value, frozen=True, kw_only=True):
         """Return the units of a series that are directly in it."""
         return next((stock.runs for stock in self.stock if stock.series == series), ())
 
-    def with_runs(self, series: bytes, runs: tuple[Run, ...]) -> "HoldingEntry":
+    def with_runs(self, series: bytes, runs: tuple[Run, ...]) -> HoldingEntry:
         """Return the holding with other units of a series in it."""
         others = (stock for stock in self.stock if stock.series != series)
         own = (Stock(series, runs),) if runs else ()
@@ -330,7 +330,6 @@ PRODUCT_PROOF_BYTES_MAX = 4 * STATE_RECEIPT_BYTES_MAX
 # The struct's tag in MessagePack. It follows the one byte that begins the array.
 _BEGINS = b"\xa7product"
 _Receipt = Annotated[bytes, msgspec.Meta(max_length=STATE_RECEIPT_BYTES_MAX)]
-V = TypeVar("V")
 
 
 class ProductProof(Value, frozen=True, tag="product", kw_only=True):
@@ -432,11 +431,11 @@ def verify_lot_proof(
     return _entry(proven.value, LOTS), proven.header
 
 
-def _entry(value: bytes | None, table: Table[V, Any, bytes]) -> V | None:
+def _entry[V](value: bytes | None, table: Table[V, Any, bytes]) -> V | None:
     # Entries from an honest quorum can always be decoded. But the verifier must survive a dishonest one.
     try:
         return None if value is None else table.decode(value)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         raise ReceiptError("a receipt has a value that cannot be decoded") from None
 
 

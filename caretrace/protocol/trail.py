@@ -45,7 +45,7 @@ class TrailHead(Value, frozen=True):
     count: Uint
     digest: Bytes32
 
-    def after(self, height: int, time_ms: int, leaf: bytes) -> "TrailHead":
+    def after(self, height: int, time_ms: int, leaf: bytes) -> TrailHead:
         """Return the head after one more outcome, given by its leaf hash and its block."""
         block = height.to_bytes(8, "big") + time_ms.to_bytes(8, "big")
         return TrailHead(self.count + 1, digest(b"CARETRACE/trail/1" + self.digest + block + leaf))

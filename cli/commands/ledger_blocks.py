@@ -57,7 +57,7 @@ def _export(source: BlockSource, folder: Path) -> CommandResult:
 
 
 @contextmanager
-def rebuilding_export(folder: Path, genesis_file: Path) -> Iterator[tuple["RebuiltLedger", "ExportedLedger"]]:
+def rebuilding_export(folder: Path, genesis_file: Path) -> Iterator[tuple[RebuiltLedger, ExportedLedger]]:
     """Execute exported blocks in a temporary ledger, without a node. Yield what was found, and that ledger.
 
     The ledger has only blocks that are verified.

@@ -323,7 +323,7 @@ def _genesis_of(session: Session) -> bytes:
 def _statements(session: Session, proven: Proven) -> list[str]:
     try:
         return receipt_statements(session.wallet, proven)
-    except (CareTraceError, OSError, RuntimeError):
+    except CareTraceError, OSError, RuntimeError:
         # An auditor needs no usable wallet, and then sees DIDs.
         return receipt_statements(Wallet(os.devnull), proven)
 

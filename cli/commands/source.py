@@ -36,7 +36,7 @@ from functools import partial
 from io import BytesIO
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 import msgspec
@@ -139,8 +139,6 @@ _EXPECTED = {
     "registration.objected",
     "record.not_permitted",
 }
-
-T = TypeVar("T")
 
 
 @click.group(cls=CommandGroup)
@@ -721,7 +719,7 @@ def _survivor(index: BulkExportFileIndex, name: str) -> bytes:
     return found
 
 
-def _retry_while_busy(request: Callable[[], T]) -> T:
+def _retry_while_busy[T](request: Callable[[], T]) -> T:
     """Repeat a request while the node is busy. An import of hours must not end because of one busy minute."""
     for pause_s in BUSY_PAUSES_S:
         try:

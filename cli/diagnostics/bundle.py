@@ -203,7 +203,7 @@ def _as_text(line: str) -> list[str]:
     """Return an entry in the lines of the text format."""
     try:
         entry = msgspec.json.decode(line, type=dict[str, object])
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return [line]
     if "MESSAGE" not in entry:
         first = f"{entry.get('time')} {str(entry.get('level')).upper()} {entry.get('logger')}: {entry.get('message')}"

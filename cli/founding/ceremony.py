@@ -234,7 +234,7 @@ def _hand_out(meeting: FoundingSession, founded: SignedGenesis, cards: Sequence[
                 meeting.send(connection_id, founded)
             elif message:
                 meeting.refuse(connection_id, "the network is founded; join it with: caretrace join --wait")
-    except (CareTraceError, KeyboardInterrupt):
+    except CareTraceError, KeyboardInterrupt:
         print_status(
             f"Send genesis.json from this home to {', '.join(sorted(lacking))}, for: caretrace start --genesis FILE"
         )

@@ -6,7 +6,7 @@ Tags and field names are sent. In them, a "number" is a nonce, and a "promise" i
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Annotated, Protocol, TypeVar
+from typing import Annotated, Protocol
 
 import msgspec
 
@@ -86,7 +86,6 @@ Message = (
     | GenesisStored
     | AbortSession
 )
-M = TypeVar("M", bound=Message)
 _DECODER = msgspec.msgpack.Decoder(Message)
 
 
@@ -149,11 +148,11 @@ class FoundingSession:
             raise founding_stopped_error("the invitation has expired") from None
         try:
             return connection_id, None if data is None else _DECODER.decode(data)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             self.refuse(connection_id, "a message could not be read; do all use the same release of CareTrace?")
             return connection_id, None
 
-    def collect(
+    def collect[M: Message](
         self, kind: type[M], on_news: Callable[[AttendanceUpdate], None] = lambda _: None, *, is_last: bool = False
     ) -> dict[str, M]:
         """Return the next message of each participant.
@@ -188,7 +187,7 @@ class FoundingSession:
         self._postponed += postponed
         return collected
 
-    def expect(self, kind: type[M], on_news: Callable[[AttendanceUpdate], None] = lambda _: None) -> M:
+    def expect[M: Message](self, kind: type[M], on_news: Callable[[AttendanceUpdate], None] = lambda _: None) -> M:
         """Return the next message of the only other participant."""
         (message,) = self.collect(kind, on_news).values()
         return message

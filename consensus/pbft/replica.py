@@ -25,7 +25,6 @@ its primary must propose X again.
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from itertools import pairwise
-
 from typing import override
 
 from caretrace.protocol.block import ZERO_DIGEST, Certificate, ValidatorSet, VoteType, transactions_root

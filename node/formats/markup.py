@@ -2,7 +2,6 @@
 
 import html
 from html.parser import HTMLParser
-
 from typing import override
 
 TAGS_MAX = 2_000_000
@@ -26,7 +25,7 @@ def extract_markup_text(markup: str) -> str:
     try:
         # ``close`` would take quadratic time for unclosed tags. What it would parse stays in ``rawdata``.
         parser.feed(markup)
-    except (AssertionError, ValueError):  # An unknown marked section, or a huge character reference.
+    except AssertionError, ValueError:  # An unknown marked section, or a huge character reference.
         return f"{''.join(parser.text)};{_unescape(markup)}"
     return ";".join(("".join(parser.text) + _unescape(parser.rawdata), *map(_unescape, parser.asides)))
 

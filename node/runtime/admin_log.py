@@ -34,7 +34,7 @@ def log_pending_changes(home: Home) -> None:
             file.touch()  # On a read-only disk, the event would be repeated without end.
             try:
                 facts = msgspec.to_builtins(msgspec.json.decode(file.read_bytes(), type=AdminChange))
-            except (msgspec.DecodeError, UnicodeDecodeError):
+            except msgspec.DecodeError, UnicodeDecodeError:
                 log_security_event(
                     "dropped", "command", time.time_ns() // 1_000_000, {"of": "admin.change", "count": 1}
                 )
@@ -51,7 +51,7 @@ def log_settings_changed_since_last_start(home: Home) -> None:
         earlier = msgspec.json.decode(file.read_bytes(), type=dict[str, str])
     except FileNotFoundError:
         earlier = current
-    except (OSError, msgspec.DecodeError, UnicodeDecodeError):
+    except OSError, msgspec.DecodeError, UnicodeDecodeError:
         earlier = {}
     if changed := compare_fingerprints(earlier, current):
         log_security_event("settings.change", "start", time.time_ns() // 1_000_000, {"settings": changed})

@@ -33,9 +33,7 @@ from dataclasses import replace
 from functools import cached_property, partial
 from inspect import iscoroutinefunction
 from pathlib import Path
-from typing import NamedTuple
-
-from typing import override
+from typing import NamedTuple, override
 
 from caretrace.keys.did import is_did
 from caretrace.keys.keyfile import public_key

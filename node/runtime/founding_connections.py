@@ -135,7 +135,7 @@ class FoundingConnections:
                 await line.ended.wait()
         self._is_over.set()
 
-    async def _listen(self, addresses: Sequence[str], task_status: "TaskStatus[None]") -> None:
+    async def _listen(self, addresses: Sequence[str], task_status: TaskStatus[None]) -> None:
         try:
             async with tcp.listeners(addresses) as listeners:
                 task_status.started()

@@ -131,7 +131,7 @@ def _wall_ms() -> int:
 
 
 async def _handle_signals(
-    stop: trio.Event, certificates: Sequence[ServerCertificate], task_status: "TaskStatus[None]"
+    stop: trio.Event, certificates: Sequence[ServerCertificate], task_status: TaskStatus[None]
 ) -> None:
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as signals:
         task_status.started()

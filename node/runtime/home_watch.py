@@ -24,7 +24,6 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
-from typing import TypeVar
 
 import trio
 
@@ -43,8 +42,6 @@ from node.runtime.file_check_schedule import IntegrityCheckSchedule
 from node.runtime.store_watch import CHECK_EVERY_S, StoreIntegrityWatch
 from node.runtime.wiring import NodeComponents, wall_ms
 from node.settings.home import Home
-
-T = TypeVar("T")
 
 POLL_EVERY_S = 15.0
 PAUSE_S = 0.2
@@ -254,7 +251,7 @@ class HomeIntegrityWatch:
         return list(losses.values())
 
 
-async def _slowly(steps: Iterable[T | None]) -> list[T]:
+async def _slowly[T](steps: Iterable[T | None]) -> list[T]:
     """Run blocking steps in a thread, with pauses. Return their results, except None."""
     rest = iter(steps)
     found = list[T]()

@@ -54,7 +54,7 @@ def running_journal(home: Home, config: Config) -> Iterator[Journal]:
         yield journal
 
 
-def _open_backup_bucket(home: Home, config: Config) -> "S3Bucket | None":
+def _open_backup_bucket(home: Home, config: Config) -> S3Bucket | None:
     if not (bucket := config.backup_bucket):
         return None
     return open_bucket(home, BucketSettings(url=bucket) if isinstance(bucket, str) else bucket, os.environ)

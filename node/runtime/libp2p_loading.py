@@ -3,9 +3,7 @@
 import sys
 from importlib import import_module
 from types import ModuleType
-from typing import Any
-
-from typing import override
+from typing import Any, override
 
 from node.ledger.network.secp256k1 import replace_coincurve
 

@@ -6,7 +6,6 @@ None of them affects readiness, because the node can still vote and serve other 
 import ssl
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
-from typing import TypeVar
 from urllib.parse import urlsplit
 
 import trio
@@ -20,8 +19,6 @@ from node.ledger.views.rendering import format_time_ms
 from node.runtime.wiring import wall_ms
 from node.settings.config import BucketSettings, Config
 from node.settings.home import Home
-
-T = TypeVar("T")
 
 CHECK_EVERY_S = 30.0
 RETRY_S = 5.0
@@ -119,7 +116,7 @@ class SsoHealthMonitor:
             await check()
             await trio.sleep(CHECK_EVERY_S)
 
-    async def _in_thread(self, work: Callable[[], T]) -> T:
+    async def _in_thread[T](self, work: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(work, limiter=self._threads, abandon_on_cancel=True)  # type: ignore[call-arg]  # The types are of an older trio.
 
     async def _refresh_provider(self) -> None:

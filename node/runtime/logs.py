@@ -11,7 +11,6 @@ import socket
 import sys
 import time
 from collections.abc import Mapping
-
 from typing import override
 
 JOURNAL = "/run/systemd/journal/socket"
@@ -78,7 +77,7 @@ class JournaldHandler(logging.StreamHandler):  # type: ignore[type-arg]
         """Send one record. The length precedes each field, so that no value can start another field."""
         try:
             self._socket.send(_entry(record))
-        except (OSError, TypeError, ValueError):
+        except OSError, TypeError, ValueError:
             super().emit(record)
 
     @override

@@ -3,7 +3,6 @@
 import errno
 import socket
 from collections.abc import Awaitable, Callable, Iterator
-from typing import TypeVar
 
 import trio
 
@@ -12,7 +11,6 @@ from node.conditions import report_condition
 from node.servers.api.server import ListenError, listen_tcp
 from node.settings.config import ConfigError
 
-T = TypeVar("T")
 RETRY_S = 5.0
 
 
@@ -41,7 +39,7 @@ class OptionalPorts:
         if listener.family != socket.AF_UNIX:
             self._hosts[setting] = listener.getsockname()[0]
 
-    async def load_when_usable(self, setting: str, load: Callable[[], T]) -> T:
+    async def load_when_usable[T](self, setting: str, load: Callable[[], T]) -> T:
         """Wait until the files that a port needs can be loaded, such as its certificate. It stays closed meanwhile."""
         while True:
             try:

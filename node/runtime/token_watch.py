@@ -16,7 +16,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import trio
 
@@ -25,7 +24,6 @@ from caretrace.protocol.signatures import SignerUnavailableError, SigningKey
 from node.hospital.member.threads import in_thread
 from node.hospital.vault.errors import VaultUnreachableError
 
-T = TypeVar("T")
 CHECK_EVERY_S = 2.0
 ANSWER_S = 10.0
 
@@ -88,7 +86,7 @@ class TokenWatch:
             raise TokenDownError
         return self._ask(key, partial(key.sign, message))
 
-    def _ask(self, key: TokenKey, work: Callable[[], T]) -> T:
+    def _ask[T](self, key: TokenKey, work: Callable[[], T]) -> T:
         call = self._thread.submit(self._use, key, work)
         try:
             return call.result(ANSWER_S)
@@ -97,7 +95,7 @@ class TokenWatch:
             self.problem = f"{key.uri.describe_token()} does not answer"
             raise TokenDownError from None
 
-    def _use(self, key: TokenKey, work: Callable[[], T]) -> T:
+    def _use[T](self, key: TokenKey, work: Callable[[], T]) -> T:
         pin_version = _version_of(key.uri.pin_file)
         if self._refused and pin_version == self._refused:
             self.problem = f"{key.uri.describe_token()} has refused the PIN in {key.uri.pin_file}: correct that file"

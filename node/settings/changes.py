@@ -82,7 +82,7 @@ def fingerprint_settings(file: Path) -> dict[str, str]:
     """
     try:
         stated = tomllib.loads(file.read_text("utf-8-sig"))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
     values: dict[str, object] = {}
     for name, value in stated.items():

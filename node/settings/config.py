@@ -11,7 +11,7 @@ import ipaddress
 import re
 import tomllib
 from collections.abc import Mapping
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, Literal
 from urllib.parse import urlsplit
 
 import msgspec
@@ -29,7 +29,6 @@ _MIB = 1 << 20
 _BUCKET = r"\As3://[a-z0-9][a-z0-9.-]{1,61}[a-z0-9](/[A-Za-z0-9_-][A-Za-z0-9._-]*)*/?\Z"
 _HOST_NAME = re.compile(r"\A[A-Za-z0-9](?:[A-Za-z0-9.-]{0,251}[A-Za-z0-9])?\Z")
 
-_Settings = TypeVar("_Settings", bound=msgspec.Struct)
 Address = Annotated[str, msgspec.Meta(max_length=256)]
 _Addresses = Annotated[tuple[Address, ...], msgspec.Meta(max_length=8)]
 
@@ -422,9 +421,9 @@ def parse_toml(data: bytes, file_name: str) -> dict[str, Any]:
         raise ConfigError("config.damaged", f"{file_name} is not valid TOML: {error}") from None
 
 
-def convert_settings(
-    content: Mapping[str, Any], kind: type[_Settings], file_name: str, variables: Mapping[str, str]
-) -> _Settings:
+def convert_settings[Settings: msgspec.Struct](
+    content: Mapping[str, Any], kind: type[Settings], file_name: str, variables: Mapping[str, str]
+) -> Settings:
     """Check the names and types of settings. ``variables`` are those that have set some, by setting.
 
     Raises:
@@ -672,7 +671,7 @@ def _is_zone(name: str) -> bool:
 
     try:
         ZoneInfo(name)
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         return False
     return True
 

@@ -205,14 +205,14 @@ def load_config(home: Home, environment: Mapping[str, str]) -> Config:
     try:
         with path.open("rb") as file:
             data = file.read(CONFIG_BYTES_MAX + 1)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         raise ConfigError("config.not_found", f"there is no {path}; make a home with: caretrace init") from None
     if len(data) > CONFIG_BYTES_MAX:
         raise ConfigError("config.damaged", f"{path} is larger than {CONFIG_BYTES_MAX} bytes")
     return parse_config(data, environment, str(path))
 
 
-def load_http_certificate(home: Home, config: Config) -> "ServerCertificate | None":
+def load_http_certificate(home: Home, config: Config) -> ServerCertificate | None:
     """Read the certificate with which the node serves ``http_tcp``; None if it has none.
 
     Raises:
@@ -223,7 +223,7 @@ def load_http_certificate(home: Home, config: Config) -> "ServerCertificate | No
     return _load_certificate(home, "http_certificate", config.http_certificate, config.http_key)
 
 
-def load_mllp_certificate(home: Home, config: Config) -> "ServerCertificate | None":
+def load_mllp_certificate(home: Home, config: Config) -> ServerCertificate | None:
     """Do the same for the HL7 v2 feed, with the authorities of its senders."""
     feed = config.source
     if not feed.is_mllp_encrypted:
@@ -231,7 +231,7 @@ def load_mllp_certificate(home: Home, config: Config) -> "ServerCertificate | No
     return _load_certificate(home, "source.mllp_certificate", feed.mllp_certificate, feed.mllp_key, feed.mllp_clients)
 
 
-def _load_certificate(home: Home, setting: str, certificate: str, key: str, clients: str = "") -> "ServerCertificate":
+def _load_certificate(home: Home, setting: str, certificate: str, key: str, clients: str = "") -> ServerCertificate:
     # Imported late: it loads ssl, which most commands do not need.
     from caretrace.keys.certificates import CertificateError
     from caretrace.keys.server_certificate import ServerCertificate

@@ -52,7 +52,7 @@ def show_crash(cast: DemoCast) -> Path:
     return copy
 
 
-def _await_commits(flow: "ConsentGrantLoadGenerator", failure: str) -> None:
+def _await_commits(flow: ConsentGrantLoadGenerator, failure: str) -> None:
     wanted = len(flow.acknowledged) + _COMMITS
     _until(lambda: len(flow.acknowledged) >= wanted, failure)
 

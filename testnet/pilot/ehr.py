@@ -12,10 +12,8 @@ from contextlib import closing
 from datetime import UTC, datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 from urllib.parse import parse_qsl, urlsplit
-
-from typing import override
 
 Resource = dict[str, Any]
 _Response = tuple[int, Resource]
@@ -144,7 +142,7 @@ class _Handler(BaseHTTPRequestHandler):
             return _outcome(413, "too-long", f"state a Content-Length of at most {_BODY_BYTES_MAX}")
         try:
             return self.server.update(json.loads(self.rfile.read(int(length))))
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             return _outcome(400, "invalid", "send a Bundle in which each entry has a resource with an id")
 
     def _send(self, status: int, resource: Resource) -> None:

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from http import HTTPStatus
 from itertools import count
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 from urllib.parse import urlencode
 
 from msgspec.structs import replace
@@ -57,8 +57,6 @@ _TIMEOUT_S = 120.0
 _RETRY_S = 1.0
 _FINAL_RETRIES = 30
 
-T = TypeVar("T")
-
 
 @dataclass(kw_only=True)
 class Inpatient:
@@ -85,7 +83,7 @@ class Physician(NamedTuple):
     did: str
 
 
-def with_retries(request: Callable[[], T]) -> T:
+def with_retries[T](request: Callable[[], T]) -> T:
     """Repeat a request after temporary failures.
 
     Raises:

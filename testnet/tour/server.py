@@ -15,9 +15,9 @@ import time
 from contextlib import suppress
 from hmac import compare_digest
 from pathlib import Path
+from typing import override
 
 import msgspec
-from typing import override
 
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import VIEWER_HEADER, Connection, NodeClient, TcpConnection

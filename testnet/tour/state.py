@@ -63,7 +63,7 @@ class Tour:
             self.state = msgspec.json.decode(self._file.read_bytes(), type=TourState)
         except FileNotFoundError:
             self.state = TourState()
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             raise ClusterError(f"{self._file} is damaged; remove it") from None
         self._lock = threading.Lock()
         self._running: str | None = None

@@ -248,7 +248,7 @@ def _result_in(content: bytes) -> dict[str, str | int]:
         result = json.loads(content)
         test = result["code"]["text"]
         return {"test": test, "content": "{} {value} {unit}".format(test, **result["valueQuantity"])}
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return {"content": f"{len(content)} bytes"}
 
 

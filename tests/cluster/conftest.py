@@ -9,7 +9,7 @@ from tests.support.running_network import RunningNetwork, running_network
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_call(item: pytest.Function) -> Generator[None, None, None]:
+def pytest_runtest_call(item: pytest.Function) -> Generator[None]:
     """Fail a test that no longer presses the confirmations for which it is listed."""
     PRESSED.clear()
     yield

@@ -158,7 +158,7 @@ def test_a_home_or_an_organisation_key_that_exists_is_never_made_again(founded: 
 
 
 @pytest.fixture(scope="module")
-def running(founded: RunningNetwork) -> Iterator[dict[str, "subprocess.Popen[str]"]]:
+def running(founded: RunningNetwork) -> Iterator[dict[str, subprocess.Popen[str]]]:
     """The four nodes as their operators start them, until they stop them."""
     processes = {name: founded.begin(*start_arguments(founded, name)) for name in NAMES}
     try:
@@ -171,7 +171,7 @@ def running(founded: RunningNetwork) -> Iterator[dict[str, "subprocess.Popen[str
 
 
 def test_a_network_that_was_founded_by_signatures_orders_what_its_people_sign(
-    founded: RunningNetwork, running: dict[str, "subprocess.Popen[str]"]
+    founded: RunningNetwork, running: dict[str, subprocess.Popen[str]]
 ) -> None:
     founded.enrol()
     record = founded.add_record()
@@ -182,7 +182,7 @@ def test_a_network_that_was_founded_by_signatures_orders_what_its_people_sign(
 
 
 def test_a_full_mempool_turns_away_what_another_node_takes_and_nothing_is_lost(
-    founded: RunningNetwork, running: dict[str, "subprocess.Popen[str]"]
+    founded: RunningNetwork, running: dict[str, subprocess.Popen[str]]
 ) -> None:
     calls = [caller(founded, "pia", "north").call("consent.grant", Grant(provision(), None)) for _ in range(3)]
     until(founded.is_level)
@@ -204,7 +204,7 @@ def test_a_full_mempool_turns_away_what_another_node_takes_and_nothing_is_lost(
 
 
 @contextmanager
-def frozen(*processes: "subprocess.Popen[str]") -> Iterator[None]:
+def frozen(*processes: subprocess.Popen[str]) -> Iterator[None]:
     for process in processes:
         process.send_signal(signal.SIGSTOP)
     try:
@@ -215,7 +215,7 @@ def frozen(*processes: "subprocess.Popen[str]") -> Iterator[None]:
 
 
 def test_the_command_stop_ends_a_node_cleanly_and_says_when_none_runs(
-    founded: RunningNetwork, running: dict[str, "subprocess.Popen[str]"]
+    founded: RunningNetwork, running: dict[str, subprocess.Popen[str]]
 ) -> None:
     home = ("--home", str(founded.folder / "south"))
 
@@ -231,7 +231,7 @@ def test_the_command_stop_ends_a_node_cleanly_and_says_when_none_runs(
 
 @pytest.mark.parametrize(("name", "number"), [("west", signal.SIGTERM), ("east", signal.SIGINT)])
 def test_a_node_ends_cleanly_on_either_signal_before_systemd_would_kill_it(
-    founded: RunningNetwork, running: dict[str, "subprocess.Popen[str]"], name: str, number: signal.Signals
+    founded: RunningNetwork, running: dict[str, subprocess.Popen[str]], name: str, number: signal.Signals
 ) -> None:
     height = founded.status(name)["height"]
 

@@ -59,7 +59,7 @@ def fetched_mib(network: RunningNetwork, record: str) -> int:
     return path.stat().st_size >> 20 if path.exists() else 0
 
 
-def begun(network: RunningNetwork, record: str, out: Path, from_mib: int) -> "subprocess.Popen[str]":
+def begun(network: RunningNetwork, record: str, out: Path, from_mib: int) -> subprocess.Popen[str]:
     """Begin to read, and wait until so much has come."""
     how = ("--as", "ben", "--purpose", "TREAT", "--node", "south", "--out", str(out), "--timeout", "300")
     reading = network.begin("record", "get", record, *how)

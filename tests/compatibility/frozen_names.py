@@ -30,14 +30,14 @@ class StructLayout(NamedTuple):
     fields: tuple[str, ...]
 
     @classmethod
-    def parse(cls, line: str) -> "StructLayout":
+    def parse(cls, line: str) -> StructLayout:
         name, form, fields = line.split(" |")
         return cls(name, form.strip(), tuple(fields.split()))
 
     def __str__(self) -> str:
         return f"{self.name} | {self.form} | {' '.join(self.fields)}".rstrip()
 
-    def keeps(self, released: "StructLayout") -> bool:
+    def keeps(self, released: StructLayout) -> bool:
         """Tell whether this is the released struct with another class name, or with more fields."""
         if self.form != released.form:
             return False

@@ -95,7 +95,7 @@ def exchange(asked: bytes, answered: bytes) -> Iterator[Exchange]:
 class Sent(BytesIO):
     """Bytes that were received, in the form in which ``HTTPResponse`` takes a socket."""
 
-    def makefile(self, _mode: str) -> "Sent":
+    def makefile(self, _mode: str) -> Sent:
         return self
 
 

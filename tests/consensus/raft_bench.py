@@ -1,7 +1,7 @@
 """One Raft replica on a bench: it is real, the others are played by the test."""
 
 from collections.abc import Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from caretrace.protocol.block import ZERO_DIGEST, Certificate, EngineName, Header, VoteType
 from caretrace.protocol.codec import Value
@@ -10,8 +10,6 @@ from consensus.raft.replica import RaftReplica
 from consensus.raft.state import MESSAGE, HelloResponse, RaftState, RequestVote, Status, VoteGranted
 from consensus.votes import StatusResponders, Vote
 from tests.consensus.replica_bench import CHAIN_ID, RESULT, START, Bench
-
-MessageT = TypeVar("MessageT", bound=Value)
 
 
 class RaftBench(Bench):
@@ -82,7 +80,7 @@ class RaftBench(Bench):
             self.receive(other, self.standing(self.raft.view))
 
 
-def told(effects: Sequence[Effect], kind: type[MessageT]) -> list[MessageT]:
+def told[MessageT: Value](effects: Sequence[Effect], kind: type[MessageT]) -> list[MessageT]:
     """Return the messages of a kind that are sent or broadcast."""
     messages: list[Any] = [MESSAGE.decode(effect.data) for effect in effects if isinstance(effect, Broadcast | Send)]
     return [message for message in messages if isinstance(message, kind)]

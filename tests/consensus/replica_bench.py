@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from hashlib import sha256
-from typing import Any, TypeVar
+from typing import Any
 
 from caretrace.protocol.block import (
     ZERO_DIGEST,
@@ -50,8 +50,6 @@ from tests.simulation.signing import FakeSigner, RealSigner, validator_set
 CHAIN_ID = b"bench".ljust(32, b".")
 START = b"start number 16."
 RESULT = sha256(b"a result").digest()
-EffectT = TypeVar("EffectT", bound=Effect)
-MessageT = TypeVar("MessageT", bound=Message)
 
 
 class CountingSigner:
@@ -81,7 +79,7 @@ class Bench:
         rotation_blocks: int = 0,
         *,
         started: bool = True,
-        signers: type[FakeSigner] | type[RealSigner] = FakeSigner,
+        signers: type[FakeSigner | RealSigner] = FakeSigner,
     ) -> None:
         self.names = tuple(f"m{index}" for index in range(count))
         self.position = position
@@ -349,11 +347,11 @@ def leaves(body: bytes) -> tuple[bytes, ...]:
     return (sha256(b"\x00" + body).digest(),)
 
 
-def of_kind(effects: Sequence[Effect], kind: type[EffectT]) -> list[EffectT]:
+def of_kind[EffectT: Effect](effects: Sequence[Effect], kind: type[EffectT]) -> list[EffectT]:
     return [effect for effect in effects if isinstance(effect, kind)]
 
 
-def said(effects: Sequence[Effect], kind: type[MessageT]) -> list[MessageT]:
+def said[MessageT: Message](effects: Sequence[Effect], kind: type[MessageT]) -> list[MessageT]:
     """Return the messages of a kind that are sent or broadcast."""
     messages = [MESSAGE.decode(effect.data) for effect in effects if isinstance(effect, Broadcast | Send)]
     return [message for message in messages if isinstance(message, kind)]

@@ -64,7 +64,7 @@ def _is_empty_literal(node: ast.expr) -> bool:
         return node.id == "UNSET"
     try:
         return not ast.literal_eval(node)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return False
 
 

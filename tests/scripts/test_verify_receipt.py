@@ -48,7 +48,7 @@ def by_the_wallet(receipt: bytes, genesis: bytes, epochs: bytes | None) -> dict[
     try:
         founded = load_file(genesis)
         proven = verify(receipt, founded, load_epochs(epochs, founded) if epochs else None)
-    except (ReceiptError, GenesisError, EpochError):
+    except ReceiptError, GenesisError, EpochError:
         return None
     header = proven.header
     return {

@@ -49,7 +49,7 @@ class Checks:
         world: World,
         names: tuple[str, ...],
         honest: frozenset[str],
-        promises: Callable[["Checks"], Promises],
+        promises: Callable[[Checks], Promises],
     ) -> None:
         self.seen: Counter[str] = Counter()
         self.on_first_commit: Callable[[Host], None] = lambda _: None

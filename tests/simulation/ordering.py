@@ -41,7 +41,7 @@ class Ordering(Protocol):
     def promises(self, checks: Checks) -> Promises:
         """Make what watches the words of honest hosts."""
 
-    def corrupt(self, host: Host, names: tuple[str, ...], signer: Signer, tricks: frozenset[str]) -> "Liar":
+    def corrupt(self, host: Host, names: tuple[str, ...], signer: Signer, tricks: frozenset[str]) -> Liar:
         """Make a host lie from now on."""
 
     def round_of(self, letter: Letter) -> tuple[int, ...] | None:

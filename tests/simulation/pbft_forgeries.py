@@ -1,7 +1,6 @@
 """What a lying PBFT validator can make with its own key, and with what it has heard."""
 
 from collections import Counter
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -25,8 +24,6 @@ from tests.simulation.virtual_host import Host
 
 FAR = (10**6, 10**9, UINT_MAX - 1, UINT_MAX)
 HEIGHTS_KNOWN = 8
-
-Signed = TypeVar("Signed", NewView, Status)
 
 
 class Forger:
@@ -197,7 +194,7 @@ class Forger:
         bare = [SignedViewChange(replace(signed.change, prepared=None), NO_SIGNATURE) for signed in message.changes]
         return self.sign(replace(message, changes=tuple(map(self.sign_change, bare))))
 
-    def sign(self, message: Signed) -> Signed:
+    def sign[Signed: (NewView, Status)](self, message: Signed) -> Signed:
         """Sign a statement of ours."""
         return replace(message, signature=self._signer.sign(message.preimage(self._chain_id)))
 

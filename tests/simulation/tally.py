@@ -46,7 +46,7 @@ class Tally:
         self.seen.update(name for name in COUNTED if report.seen[name])
         self.recoveries_s.append(report.recovery_s)
 
-    def merge(self, other: "Tally") -> None:
+    def merge(self, other: Tally) -> None:
         """Count what another tally counts."""
         self.schedules += other.schedules
         self.events += other.events

@@ -81,7 +81,7 @@ def make_header(
 class BlockDesk:
     """The block work of one host; one draft, one check and one execution at a time, the newest that was asked for."""
 
-    def __init__(self, host: "Host") -> None:
+    def __init__(self, host: Host) -> None:
         self._host = host
         self.executions: dict[bytes, set[int]] = {}
         self.executed_again = 0

@@ -87,7 +87,7 @@ class Disk:
         self.written = self.synced = 0
         return any(write.records for write in lost)
 
-    def copy(self) -> "Disk":
+    def copy(self) -> Disk:
         """Return what a copy of the data folder holds, made of what is synced."""
         held = (list(self.ledger), list(self.log), self.log_whole, self.log_height, self.log_spent)
         return Disk(*held, dict(self.bodies))

@@ -20,7 +20,7 @@ STUCK_MS = 10_000
 class Fetcher:
     """Catches up for one host: each block proves itself, by the validators of its epoch."""
 
-    def __init__(self, host: "Host") -> None:
+    def __init__(self, host: Host) -> None:
         self._host = host
         self._boot = 0
         self.restart()

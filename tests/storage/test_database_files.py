@@ -177,14 +177,14 @@ def reads_whole(folder: Path) -> bool:
     try:
         check_wal_and_manifest(folder)
         database = Database.open(folder)
-    except (LevelDbFileDamagedError, DatabaseCorruptError):
+    except LevelDbFileDamagedError, DatabaseCorruptError:
         return False
     try:
         check_sstables(folder, database.table_names())
         for area in AREAS:
             for _ in database.scan(area):
                 pass
-    except (LevelDbFileDamagedError, DatabaseCorruptError):
+    except LevelDbFileDamagedError, DatabaseCorruptError:
         return False
     finally:
         database.close()

@@ -96,7 +96,7 @@ def kept_aside(network: RunningNetwork, name: str) -> Iterator[Path]:
 
 
 @contextmanager
-def started(network: RunningNetwork, place: ClusterNode) -> Iterator["subprocess.Popen[bytes]"]:
+def started(network: RunningNetwork, place: ClusterNode) -> Iterator[subprocess.Popen[bytes]]:
     """Start a node that need not get ready, until it answers or has ended; end it after."""
     with printed(place).open("wb") as file:
         process = subprocess.Popen(
@@ -129,7 +129,7 @@ def why_not_ready(place: ClusterNode) -> str | None:
         return None
 
 
-def why_it_does_not_vote(place: ClusterNode, process: "subprocess.Popen[bytes]") -> str:
+def why_it_does_not_vote(place: ClusterNode, process: subprocess.Popen[bytes]) -> str:
     """Wait until a node has ended, or says that it votes no more; returns its words.
 
     A node that was just started asks the others first, and has an opinion once a quorum has answered.

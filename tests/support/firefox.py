@@ -84,7 +84,7 @@ def browsing_with_firefox(profile: Path) -> Iterator[Firefox]:
             running.terminate()
 
 
-def _port_of(profile: Path, running: "subprocess.Popen[bytes]") -> int:
+def _port_of(profile: Path, running: subprocess.Popen[bytes]) -> int:
     until = time.monotonic() + PATIENCE_S
     file = profile / "MarionetteActivePort"
     while not (file.exists() and file.read_text().strip()):

@@ -171,12 +171,12 @@ def _load_commands(command: click.Command) -> None:
 
 def _spawn_detached(
     server: str, command: Sequence[str], stdin: IO[bytes], output: IO[bytes], folder: Path
-) -> "Fork | subprocess.Popen[bytes]":
+) -> Fork | subprocess.Popen[bytes]:
     how = {"stdin": stdin, "stdout": output, "stderr": output, "start_new_session": True, "cwd": folder}
     return _start_in_background(server, command, **how)
 
 
-def _start_in_background(server: str, command: Sequence[str], **how: Any) -> "Fork | subprocess.Popen[bytes]":
+def _start_in_background(server: str, command: Sequence[str], **how: Any) -> Fork | subprocess.Popen[bytes]:
     if list(command[: len(OUR_PROGRAM)]) != OUR_PROGRAM:
         return subprocess.Popen(command, **how)
     files = [how["stdin"], how["stdout"], how["stderr"]]

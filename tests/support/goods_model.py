@@ -25,13 +25,13 @@ class Box:
     holder: str
     closed: bool
     packs: set[int] = field(default_factory=set)
-    cases: list["Box"] = field(default_factory=list)
-    around: "Box | None" = None
+    cases: list[Box] = field(default_factory=list)
+    around: Box | None = None
     to: str | None = None
     until: int = 0
     depth: int = 0
 
-    def outermost(self) -> "Box":
+    def outermost(self) -> Box:
         return self if self.around is None else self.around.outermost()
 
     def is_shut_in(self) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 
@@ -33,8 +33,6 @@ CHANNELS = (VOTE_CHANNEL, BLOCK_CHANNEL, TRANSACTIONS_CHANNEL, OVERDUE_CHANNEL)
 TOPICS = (TRANSACTIONS_TOPIC, HEADS_TOPIC)
 SERVICES = (BODIES_SERVICE, BLOCKS_SERVICE, CONTENT_SERVICE.name, KEY_SERVICE.name)
 FLOOD_S_MAX = 200
-
-T = TypeVar("T")
 
 
 class HostileMember:
@@ -156,7 +154,7 @@ class HostileMember:
         """Gossip something."""
         trio.from_thread.run(self.network.publish, topic, data, trio_token=self._token)
 
-    def call(self, function: Callable[..., T], *arguments: Any) -> T:
+    def call[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Call a function of the network in its thread."""
         return trio.from_thread.run_sync(function, *arguments, trio_token=self._token)
 

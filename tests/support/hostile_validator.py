@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -45,8 +45,6 @@ from tests.support.patience import PATIENCE_S
 from tests.support.raw_transactions import order
 from tests.support.running_network import RunningNetwork, until
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True)
 class Made:
@@ -64,7 +62,7 @@ class Made:
     def leaves(self) -> tuple[bytes, ...]:
         return tuple(map(envelope_leaf, self.envelopes))
 
-    def changed(self, **fields: Any) -> "Made":
+    def changed(self, **fields: Any) -> Made:
         """The same block under a header in which some fields say something else."""
         return Made(self.view, msgspec.structs.replace(self.header, **fields), self.envelopes)
 
@@ -223,7 +221,7 @@ def reign_of(network: RunningNetwork, *names: str, meanwhile: Callable[[], None]
         order(network)
 
 
-def in_time(attack: Callable[[], T | None]) -> T:
+def in_time[T](attack: Callable[[], T | None]) -> T:
     """Mount an attack that must be complete before the others lose patience, which is after a second.
 
     Where the machine is slow it may come too late: then it gives nothing, and is mounted again.

@@ -6,14 +6,11 @@ stood still for a while.
 
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
 
 import trio
 
 LATE_S_MAX = 0.05
 """By how much a wait may take longer than it was meant to; all beyond that is the machine's."""
-
-T = TypeVar("T")
 
 
 class IdleClock(trio.abc.Clock, trio.abc.Instrument):
@@ -47,7 +44,7 @@ class IdleClock(trio.abc.Clock, trio.abc.Instrument):
             self._now_s += min(time.perf_counter() - self._waits_from_s, timeout + LATE_S_MAX)
 
 
-def run(
+def run[T](
     main: Callable[[], Awaitable[T]],
     *,
     clock: trio.abc.Clock | None = None,

@@ -24,5 +24,5 @@ async def main(member: Member, peers: list[Member]) -> None:
 if __name__ == "__main__":
     names = sys.argv[1::2]
     ports = map(int, sys.argv[2::2])
-    first, *others = map(Member, names, ports)
+    first, *others = map(Member, names, ports, strict=True)
     trio.run(main, first, others)

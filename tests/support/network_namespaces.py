@@ -127,7 +127,7 @@ def wired_network(folder: Path) -> Iterator[tuple[RunningNetwork, Wires]]:
         wires.clear()
 
 
-def _start(network: RunningNetwork, place: ClusterNode, wires: Wires) -> "subprocess.Popen[bytes]":
+def _start(network: RunningNetwork, place: ClusterNode, wires: Wires) -> subprocess.Popen[bytes]:
     place.log_file.parent.mkdir(mode=0o700, exist_ok=True)
     with place.log_file.open("ab") as output:
         return subprocess.Popen(

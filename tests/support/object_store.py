@@ -25,7 +25,7 @@ class ObjectStore:
     """A server, and where it answers."""
 
     endpoint: str
-    process: "subprocess.Popen[bytes]"
+    process: subprocess.Popen[bytes]
 
     def bucket(self, prefix: str) -> S3Store:
         """The bucket ``records`` below a prefix, as anybody sees it who may."""

@@ -106,7 +106,17 @@ def set_up(folder: Path, lock_name: str = "runtime") -> None:
     theirs = [pin for pin in pins_of(folder, lock_name) if not pin.startswith(("fastecdsa==", "grpcio=="))]
     lock = environment / "lock.txt"
     lock.write_text("\n".join([*theirs, *(pin for pin in pins_of(ROOT) if pin.startswith("fastecdsa=="))]))
-    pip = [sys.executable, "-m", "pip", "--python", environment, "install", "--quiet", "--no-deps", "--no-build-isolation"]
+    pip = [
+        sys.executable,
+        "-m",
+        "pip",
+        "--python",
+        environment,
+        "install",
+        "--quiet",
+        "--no-deps",
+        "--no-build-isolation",
+    ]
     hashed = (["--require-hashes", "--requirement", each] for each in (ROOT / "requirements" / "build.txt", lock))
     for arguments in (*hashed, ["--editable", folder]):
         done = subprocess.run([*pip, *arguments], stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)

@@ -40,7 +40,7 @@ def write_state(home: Path, writes: Mapping[bytes, bytes | None]) -> None:
 
 
 @contextmanager
-def patched_node(network: RunningNetwork, name: str, patch: str) -> Iterator["subprocess.Popen[bytes]"]:
+def patched_node(network: RunningNetwork, name: str, patch: str) -> Iterator[subprocess.Popen[bytes]]:
     """Run a member's node, which is stopped, by a changed program; it is ended if it has not ended by itself."""
     place = network.place(name)
     program = f"{patch}; from cli.main import main; main()"

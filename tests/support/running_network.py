@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from itertools import count
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json, NodeClient
@@ -28,8 +28,6 @@ from tests.support.patience import PATIENCE_S, until
 from tests.support.ports import PORTS, own_ports
 
 COMMAND_TIMEOUT_S = 200
-
-T = TypeVar("T")
 
 
 def installed_program() -> Path:
@@ -47,7 +45,7 @@ def base_port() -> int:
     raise AssertionError("counting ends never")
 
 
-def lapsed(make: Callable[[int], T | None]) -> T:
+def lapsed[T](make: Callable[[int], T | None]) -> T:
     """Have something made that ends at a time, given to ``make``, and wait until it has ended; returns it.
 
     Where the machine is so slow that the time was over before it was made, nothing comes, and it gets a longer one.
@@ -98,7 +96,7 @@ class RunningNetwork:
             check=False,
         )
 
-    def begin(self, *arguments: str, more: Mapping[str, str] | None = None) -> "subprocess.Popen[str]":
+    def begin(self, *arguments: str, more: Mapping[str, str] | None = None) -> subprocess.Popen[str]:
         """Start a command and leave it running; ``more`` is added to its environment."""
         return subprocess.Popen(
             [self.program, *arguments],

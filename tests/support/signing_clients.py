@@ -43,7 +43,7 @@ class By(httpx.Auth):
     def __init__(self, who: Actor) -> None:
         self.who = who
 
-    def auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:
+    def auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response]:
         request.headers.update(signature(self.who, request))
         yield request
 

@@ -163,7 +163,7 @@ class SmallLedger:
     def outcomes(self, height: int) -> tuple[bytes, ...]:
         return self.blocks[height][2]
 
-    def block(self, height: int) -> "SmallBlock":
+    def block(self, height: int) -> SmallBlock:
         return SmallBlock(tuple(transaction.envelope for transaction in self.blocks[height][1]))
 
     def append(self, transactions: Sequence[Transaction], time_ms: int) -> BlockExecution:

@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TypeVar
 
 import trio
 from msgspec.structs import replace
@@ -24,7 +23,6 @@ from tests.support.live_node import LiveChain, MemberNode
 from tests.support.product_ledger import GTIN, LOT, PREFIX
 from tests.support.story import DAY_S
 
-T = TypeVar("T")
 SSCC = "106141412345678908"
 OTHER_SSCC = "106141412345678915"
 
@@ -61,7 +59,7 @@ class Traders:
             vote = VoteOn(derived_id(proposed.id), True)
             assert self.chain.do("network.vote", vote, [organisation(member)], member).code == "ok"
 
-    def run(self, work: Callable[[], Awaitable[T]]) -> T:
+    def run[T](self, work: Callable[[], Awaitable[T]]) -> T:
         """Do something while all houses work."""
 
         async def main() -> T:

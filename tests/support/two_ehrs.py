@@ -40,7 +40,7 @@ _IDS = count()
 class Site:
     """One hospital. Patients are named by the value of their MRN."""
 
-    def __init__(self, region: "Region", name: str, oid: str) -> None:
+    def __init__(self, region: Region, name: str, oid: str) -> None:
         self.region = region
         self.name = name
         self.oid = oid

@@ -75,7 +75,7 @@ def registration(
     )
 
 
-def is_registered(node: "WiredNode", number: int) -> bool:
+def is_registered(node: WiredNode, number: int) -> bool:
     return PEOPLE.get(node.chain.ledger.state, Actor(f"patient {number}").key) is not None
 
 

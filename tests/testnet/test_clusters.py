@@ -114,7 +114,7 @@ with lock_home(Home(Path(sys.argv[1]))):
 """
 
 
-def hold(place: ClusterNode, how: str) -> "subprocess.Popen[str]":
+def hold(place: ClusterNode, how: str) -> subprocess.Popen[str]:
     """A process that holds a home as a node does, and does nothing else."""
     process = subprocess.Popen(
         [sys.executable, "-c", HOLDER, str(place.home), how], stdout=subprocess.PIPE, text=True, cwd=Path.cwd()

@@ -249,7 +249,7 @@ def test_who_talks_nonsense_to_the_relay_gets_no_answer_and_it_goes_on(lab: Lab,
             asker.sendall(said)
             asker.shutdown(socket.SHUT_WR)
             answer = asker.recv(1)
-        except (BrokenPipeError, ConnectionResetError):
+        except BrokenPipeError, ConnectionResetError:
             answer = b""
 
     assert answer == b""

@@ -26,11 +26,10 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import get_args
+from typing import get_args, override
 
 import click
 import msgspec
-from typing import override
 
 from caretrace.answers.emergency import Emergency
 from caretrace.answers.fields import Omittable

@@ -104,7 +104,7 @@ def _time_ms(time: object) -> int | None:
     return None if time is None else round(datetime.fromisoformat(str(time)).timestamp() * 1000)
 
 
-def _rows(ledger: "ExportedLedger", selection: Selection, findings: Counter[str | None]) -> Iterator[Json]:
+def _rows(ledger: ExportedLedger, selection: Selection, findings: Counter[str | None]) -> Iterator[Json]:
     """Yield the selected entries, each with what looks wrong about it, and count them by that in ``findings``."""
     now = _end_of(ledger)
     from_ms = _time_ms(selection.period["from"]) or 0
@@ -134,11 +134,11 @@ def _write_tables(file: IO[str], rows: Iterable[Json], style: TrailStyle) -> Non
         click.echo(escape_control_codes(format_rows(style, some, OF_FINDINGS)) + "\n", file)
 
 
-def _end_of(ledger: "ExportedLedger") -> str:
+def _end_of(ledger: ExportedLedger) -> str:
     return rfc3339_from_ms(ledger.head.time_ms)
 
 
-def _summary(ledger: "ExportedLedger", findings: Counter[str | None], out: Path | None) -> CommandResult:
+def _summary(ledger: ExportedLedger, findings: Counter[str | None], out: Path | None) -> CommandResult:
     """Say what was verified and listed, and what may be missing. It is a note, because the output may be the list."""
     head = ledger.head
     counts = {finding: count for finding, count in findings.items() if finding}

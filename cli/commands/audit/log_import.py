@@ -8,7 +8,6 @@ from functools import partial
 from hashlib import sha256
 from itertools import accumulate
 from pathlib import Path
-from typing import TypeVar
 
 import click
 import msgspec
@@ -53,7 +52,6 @@ from node.settings.config import Config, LogSourceSettings
 # --- Logs of accesses -------------------------------------------------------------------------------------------------
 
 
-T = TypeVar("T")
 _DEFAULT_SOURCE = "ehr"
 _SHOWN_LINES = 10
 _SHOWN_MRNS = 5
@@ -94,7 +92,7 @@ class _EntrySender:
     def owners(self, names: Sequence[str]) -> dict[str, str]:
         return self._post(OWNERS, OwnersQuestion(self.source, list(names)), KnownOwners(owners={})).owners
 
-    def _post(self, path: str, body: object, without_node: T) -> T:
+    def _post[T](self, path: str, body: object, without_node: T) -> T:
         try:
             return without_node if self.failure else self.session.node.post(path, body, type(without_node))
         except CareTraceError as error:

@@ -136,7 +136,7 @@ class QuorumRecoveryFile:
         """How many more must sign."""
         return missing_signatures(self.link, self.epochs.newest)
 
-    def with_signature(self, position: int, signature: bytes) -> "QuorumRecoveryFile":
+    def with_signature(self, position: int, signature: bytes) -> QuorumRecoveryFile:
         """Return the reopening with one more signature, or with a replaced one."""
         signatures = dict(zip(self.link.signers, self.link.signatures, strict=True)) | {position: signature}
         signers = tuple(sorted(signatures))

@@ -156,7 +156,7 @@ class MultisigFile:
         ready = (body for body in self.bodies if not self._lacking(body))
         return {body: [self.bodies[body][key] for key in BODY.decode(body).signers] for body in ready}
 
-    def signed_with(self, seed: SigningKey) -> "MultisigFile":
+    def signed_with(self, seed: SigningKey) -> MultisigFile:
         """Return the file with this key's signature on every body that names it."""
         key = public_key_of(seed)
         named = (body for body in self.bodies if key in self._lacking(body))
@@ -387,7 +387,7 @@ class MemberSigningOptions:
     @classmethod
     def from_options(
         cls, key_file: Path | None, out: Path | None, passphrase_file: Path | None
-    ) -> "MemberSigningOptions":
+    ) -> MemberSigningOptions:
         """Load the key that the options name."""
         passphrases = CliPassphraseSource(passphrase_file) if passphrase_file else None
         return cls(load_organisation_key(key_file) if key_file else None, out, passphrases)
@@ -411,7 +411,7 @@ class MemberSigningOptions:
         detail = f"{self.key.name} is not the organisation key of a current member, nor the key of an officer"
         raise CareTraceError("organisation_key.unknown", detail, hint="see who signs: caretrace members list")
 
-    def asking_once(self, session: Session) -> "MemberSigningOptions":
+    def asking_once(self, session: Session) -> MemberSigningOptions:
         """Return the same options for a command that signs several transactions: ask for the passphrase now."""
         if self.key is None or not self.key.file.is_sealed:
             return self

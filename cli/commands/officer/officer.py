@@ -36,7 +36,7 @@ from caretrace.client.trail import period_query
 from caretrace.operations import officer as operations
 from caretrace.operations.access_log import OFFICERS_LOOKS
 from caretrace.operations.officer import LISTED_MAX, Verdict
-from caretrace.operations.operation import A, Operation
+from caretrace.operations.operation import Operation
 from cli.access_log import (
     access_event_id,
     build_access_report_output,
@@ -149,7 +149,7 @@ def _zone() -> Zone:
     return zone
 
 
-def _ask(
+def _ask[A](
     session: Session,
     operation: Operation[Any, A],
     by: str,

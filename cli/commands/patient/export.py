@@ -359,7 +359,7 @@ class ChartExporter:
     def _is_stored(self, transaction: str) -> bool:
         try:
             return self._session.verify(self._receipt(transaction).read_bytes()).transaction.id.hex() == transaction
-        except (FileNotFoundError, ReceiptError):
+        except FileNotFoundError, ReceiptError:
             return False
 
     def _receipt(self, transaction: str) -> Path:

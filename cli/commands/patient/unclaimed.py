@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, TypeVar, get_args
+from typing import Any, get_args
 
 import click
 
@@ -61,8 +61,6 @@ _STILL_OBJECTED = (
     "The patient's objection stays in force: no emergency or declared treatment opens this chart, and nothing is "
     "copied into it. To end it: caretrace patient object MRN --withdraw"
 )
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 def register_without_key(session: Session, mrn: str) -> CommandResult:
@@ -137,7 +135,7 @@ def list_registration_opt_outs(session: Session) -> CommandResult:
 # --- Checks of identity -----------------------------------------------------------------------------------------------
 
 
-def identity_check_options(*, required: bool) -> Callable[[F], F]:
+def identity_check_options[F: Callable[..., Any]](*, required: bool) -> Callable[[F], F]:
     """Add the options that say who has checked a person's identity, and with which evidence."""
     seen = click.Choice(get_args(IdentityEvidence), case_sensitive=False)
     options = (

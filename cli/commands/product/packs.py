@@ -64,7 +64,7 @@ def parse_sscc(text: str) -> str:
     digits = _plain_number(text)
     try:
         return read_epc(digits)["00"] if digits.startswith("urn:") else read_carrier(digits)["00"]
-    except (Gs1Error, KeyError):
+    except Gs1Error, KeyError:
         return digits
 
 

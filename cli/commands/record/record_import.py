@@ -25,7 +25,7 @@ from collections.abc import Callable, Iterator, Sequence, Sized
 from contextlib import contextmanager
 from io import BytesIO
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import click
 import msgspec
@@ -58,9 +58,6 @@ from node.formats.analysis.classification import (
 from node.formats.analysis.identity_keys import (
     dependency_order,
 )
-
-T = TypeVar("T")
-
 
 # --- caretrace record import ------------------------------------------------------------------------------------------
 
@@ -364,7 +361,7 @@ def _send(session: Session, stated: list[dict[str, Any]], sending: _Sending) -> 
         return [FiledRecord(answer=answer, why=error.message)]
 
 
-def _for_each(answers: list[T], asked: Sized) -> list[T]:
+def _for_each[T](answers: list[T], asked: Sized) -> list[T]:
     if len(answers) != len(asked):
         raise CareTraceError(
             "node.bad_answer", "the node's response has the wrong number of records", exit_code=Exit.UNVERIFIED

@@ -107,7 +107,7 @@ def rebuild_home_ledger(
     home: Home,
     passphrases: CliPassphraseSource,
     copy: Path | None,
-) -> tuple["RebuiltLedger", Path | None]:
+) -> tuple[RebuiltLedger, Path | None]:
     """Add the archive's blocks to a home. Also return the card of new keys, unless the node can vote with its own."""
     # Imported late: they load the contracts and LevelDB.
     from node.runtime.ledger import open_ledger_and_vote_log
@@ -137,12 +137,12 @@ def _signed_reopening(home: Home, genesis: Genesis) -> Epochs | None:
     """Return the epochs up to the home's last reopening; None if it has none, or only a draft."""
     try:
         return load_epochs(home.reopening_file.read_bytes(), genesis)
-    except (FileNotFoundError, EpochError):
+    except FileNotFoundError, EpochError:
         return None
 
 
 def describe_next_steps(
-    rebuilt: "RebuiltLedger", set_height: int, card: Path | None, start: str, *, is_restored: bool
+    rebuilt: RebuiltLedger, set_height: int, card: Path | None, start: str, *, is_restored: bool
 ) -> str:
     """Say how far the ledger reaches, and what the operator does now."""
     height = rebuilt.head.height

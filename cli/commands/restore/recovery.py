@@ -208,7 +208,7 @@ def _say(words: str) -> None:
 @contextmanager
 def _started(
     home: Home, arguments: Sequence[str], secrets: dict[str, bytes | None], output: int, errors: int
-) -> Iterator["subprocess.Popen[bytes]"]:
+) -> Iterator[subprocess.Popen[bytes]]:
     """Run a command for a home. Passphrases go through pipes, so that neither a disk nor ``ps`` sees them."""
     with ExitStack() as stack:
         # By default these signals end this process at once, and the child would keep running.

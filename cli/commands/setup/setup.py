@@ -203,7 +203,7 @@ def run_setup_wizard(
         if _OF_PATIENTS.intersection(run.unused_options):
             print_status(f"✓ {configure_patient_identity(run)}\n")
             parts = (*parts, "patients")
-    except (CareTraceError, ConfigError, BackupError, OSError, KeyboardInterrupt, click.Abort):
+    except CareTraceError, ConfigError, BackupError, OSError, KeyboardInterrupt, click.Abort:
         if run.has_saved:
             print_status("The parts with a ✓ are saved. They take effect when caretrace setup has finished.")
         raise

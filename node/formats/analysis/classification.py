@@ -270,7 +270,7 @@ def _clinical(objects: _Objects) -> list[dict[str, Any]]:
 
 def _dates_with_contents(
     resource: dict[str, Any], documents: list[dict[str, Any]], parts: list[dict[str, Any]], year_max: int
-) -> "ClinicalDateRange":
+) -> ClinicalDateRange:
     """Return the dates of a resource, or else those of its documents, extended by those of its parts."""
     days = clinical_dates_of(resource, year_max)
     if not days.first and documents:
@@ -278,7 +278,7 @@ def _dates_with_contents(
     return extend_date_range(days, [clinical_dates_of(each, year_max) for each in parts])
 
 
-def _days_of_all(found: Sequence["ClinicalDateRange"]) -> "ClinicalDateRange":
+def _days_of_all(found: Sequence[ClinicalDateRange]) -> ClinicalDateRange:
     """Return the days of a file that consists of documents. It has none if one of them has none."""
     if not all(each.first for each in found):
         return UNDATED

@@ -782,7 +782,7 @@ def _moment(text: object) -> str:
         moment = datetime.fromisoformat(str(text))
         moment = moment.astimezone(UTC) if moment.tzinfo else moment.replace(tzinfo=UTC)
         return moment.isoformat(timespec="microseconds") if ":" in str(text) else ""
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return ""
 
 

@@ -17,7 +17,7 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from importlib import import_module
-from typing import Any, NamedTuple, TypeVar, TypeVarTuple, cast, get_type_hints
+from typing import Any, NamedTuple, cast, get_type_hints
 
 import msgspec
 
@@ -34,8 +34,6 @@ _PROCESSES = threading.BoundedSemaphore(2)
 # How a zip and a gzip file begin in base64.
 _ATTACHED_ARCHIVES = (b"UEsDB", b"H4sI")
 
-T = TypeVar("T")
-Arguments = TypeVarTuple("Arguments")
 Json = dict[str, Any]
 
 
@@ -69,7 +67,7 @@ def read_or_defer(content: bytes) -> Json | None:
     return LargeResource(content) if is_large(content) else read_file_as_resource(content)
 
 
-def analyse(function: Callable[[Json, *Arguments], T], resource: Json, *arguments: *Arguments) -> T:
+def analyse[*Arguments, T](function: Callable[[Json, *Arguments], T], resource: Json, *arguments: *Arguments) -> T:
     """Call a module's function with a resource; with all of a ``LargeResource``, in another process. This blocks.
 
     Raises:
@@ -91,7 +89,9 @@ class _Response(NamedTuple):
     error: tuple[str, str, str] | None = None
 
 
-def call_isolated(function: Callable[[bytes, *Arguments], T], content: bytes, *arguments: *Arguments) -> T:
+def call_isolated[*Arguments, T](
+    function: Callable[[bytes, *Arguments], T], content: bytes, *arguments: *Arguments
+) -> T:
     """Call a module's function with a file in another process. This blocks, and raises like ``analyse``."""
     request = _Request(function.__module__, function.__name__, msgspec.to_builtins([*arguments]))
     command = [sys.executable, "-P", "-m", __name__]
@@ -123,7 +123,7 @@ def main() -> None:
     content = sys.stdin.buffer.read()
     try:
         file = content if first is bytes else read_file_as_resource(content)
-        response = _Response(function(file, *map(msgspec.convert, request.arguments, others)))
+        response = _Response(function(file, *map(msgspec.convert, request.arguments, others, strict=False)))
     except FhirError as error:
         response = _Response(None, (error.code, error.field, str(error).removeprefix(f"{error.field}: ")))
     # Unlike msgspec, ``json`` takes the broken characters that some files have.

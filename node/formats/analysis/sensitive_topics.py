@@ -588,7 +588,7 @@ def _places(words: list[str]) -> _Places:
             if _is_word(first, word):
                 for rest, listed in phrases:
                     end = start + 1 + len(rest)
-                    if end <= len(words) and all(map(_is_word, rest, words[start + 1 : end])):
+                    if end <= len(words) and all(map(_is_word, rest, words[start + 1 : end], strict=True)):
                         places.setdefault(listed, []).append(_Place(start, end))
     if MISLEADING not in places:
         return places

@@ -56,7 +56,7 @@ class ZipOutline:
         self._unread += piece
         try:
             next(self._reader)
-        except (StopIteration, BadZipFile, zlib.error):
+        except StopIteration, BadZipFile, zlib.error:
             self.wants_more = False
             self._unread.clear()
 
@@ -69,7 +69,7 @@ class ZipOutline:
                 archive.writestr(ZipInfo(name), content)
         return packed.getvalue()
 
-    def _read_files(self) -> Generator[None, None, None]:
+    def _read_files(self) -> Generator[None]:
         kept_bytes = 0
         # The archive itself and the unread rest count as files too.
         for count in range(FILES_MAX - 2):
@@ -118,7 +118,7 @@ class ZipOutline:
                 raise BadZipFile
         return bytes(head)
 
-    def _skip_descriptor(self) -> Generator[None, None, None]:
+    def _skip_descriptor(self) -> Generator[None]:
         for length in _DESCRIPTOR_LENGTHS:
             yield from self._wait_for(length + len(ZIP))
             if self._unread.startswith((ZIP, _DIRECTORY), length):
@@ -132,7 +132,7 @@ class ZipOutline:
         del self._unread[:count]
         return taken
 
-    def _wait_for(self, count: int) -> Generator[None, None, None]:
+    def _wait_for(self, count: int) -> Generator[None]:
         while len(self._unread) < count:
             yield
 

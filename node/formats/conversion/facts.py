@@ -64,7 +64,7 @@ class OrderEvent(NamedTuple):
     filler_namespace: str = ""
     product: str = ""
 
-    def is_of_order(self, other: "OrderEvent") -> bool:
+    def is_of_order(self, other: OrderEvent) -> bool:
         """Tell whether no number or namespace contradicts another event's."""
         pairs = (
             (self.placer, other.placer),
@@ -124,7 +124,7 @@ class _FactContext:
     topics: frozenset[str] = frozenset()
     inherits_labels: bool = False
     is_excerpt: bool = False
-    quotes: tuple["ClinicalFact", ...] = ()
+    quotes: tuple[ClinicalFact, ...] = ()
     is_gap_notice: bool = False
     is_unlabelled: bool = False
     stay: Literal["", "event", "update"] = ""
@@ -155,7 +155,7 @@ class ClinicalFact(_FactContext):
     key: tuple[str, ...]
     stage: ClinicalFactStatus = ClinicalFactStatus.STATED
     issued_s: int = 0
-    results: tuple["ClinicalFact", ...] = ()
+    results: tuple[ClinicalFact, ...] = ()
     order: OrderEvent | None = None
 
     @property

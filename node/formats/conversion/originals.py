@@ -233,7 +233,7 @@ def _convert_file(content: bytes, settings: ConversionSettings) -> list[Conversi
         return _convert_messages(_parse_messages(Hl7File.of(content)), settings)
 
 
-def _parse_messages(file: Hl7File) -> list["Hl7Message"]:
+def _parse_messages(file: Hl7File) -> list[Hl7Message]:
     from node.formats.hl7v2.parser import parse_messages, require_size_limits
 
     messages = parse_messages(file)
@@ -241,7 +241,7 @@ def _parse_messages(file: Hl7File) -> list["Hl7Message"]:
     return [*messages]
 
 
-def _convert_messages(messages: list["Hl7Message"], settings: ConversionSettings) -> list[Conversion]:
+def _convert_messages(messages: list[Hl7Message], settings: ConversionSettings) -> list[Conversion]:
     from node.formats.conversion.hl7_messages import convert_hl7_message
 
     if len({each.first("PID", 3) for each in messages}) > 1:

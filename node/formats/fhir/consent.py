@@ -10,7 +10,7 @@ ledger has it (``elements``). One Consent may need both payloads: see "From prov
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -41,9 +41,6 @@ from node.formats.fhir.elements import (
     parse_day,
     parse_unix_seconds,
 )
-
-T = TypeVar("T")
-
 
 # --- Consents ---------------------------------------------------------------------------------------------------------
 
@@ -629,7 +626,7 @@ _PURPOSES = {(PURPOSE_SYSTEM, code): code for code in PURPOSES}
 _CATEGORIES = {(category.system, category.code): name for name, category in CATEGORIES.items()}
 
 
-def _read_each(elements: Sequence[StrictElementReader], read: Callable[[StrictElementReader], T]) -> tuple[T, ...]:
+def _read_each[T](elements: Sequence[StrictElementReader], read: Callable[[StrictElementReader], T]) -> tuple[T, ...]:
     found = []
     for element in elements:
         with element.collecting():

@@ -2,17 +2,14 @@
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Generic, TypeVar
 
 from node.settings.config import FormMeaning, ValueMeaning
-
-T = TypeVar("T")
 
 _VERSION = re.compile(r"[-/|. ]+(?:v(?:ersion)? ?[0-9][0-9.]*|(?:19|20)[0-9]{2}(?:[-./][0-9]{1,2}){0,2})\Z")
 """A date or a marked version at the end. A bare number may be that of another form."""
 
 
-class _ByFormName(Generic[T]):
+class _ByFormName[T]:
     """A setting whose keys are names of forms. Letter case does not matter, and a final ``*`` is any ending."""
 
     def __init__(self, setting: Mapping[str, T]) -> None:

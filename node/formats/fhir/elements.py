@@ -29,16 +29,13 @@ from decimal import Decimal
 from functools import cache, lru_cache
 from itertools import islice
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 
 from caretrace.keys.did import is_did
 from caretrace.protocol.codes import SENSITIVITIES, is_rule_mark, sensitivities_of
 from caretrace.protocol.record import YEAR_MIN
-
-T = TypeVar("T")
-
 
 # --- Types of resources -----------------------------------------------------------------------------------------------
 
@@ -148,7 +145,7 @@ class FhirError(ValueError):
         self.reasons: tuple[FhirError, ...] = (self,)
 
     @classmethod
-    def all_of(cls, errors: "Sequence[FhirError]") -> "FhirError":
+    def all_of(cls, errors: Sequence[FhirError]) -> FhirError:
         """Join errors into one with the first one's code and field. Of several about one element the first counts."""
         by_field: dict[str, FhirError] = {}
         for error in errors:
@@ -207,7 +204,7 @@ class StrictElementReader:
         with self.collecting():
             raise FhirError(code, field, detail)
 
-    def attempt(self, read: Callable[[], T]) -> T | None:
+    def attempt[T](self, read: Callable[[], T]) -> T | None:
         """Return what a function reads, or None if its error is collected; raise the error if nobody collects them."""
         try:
             return read()
@@ -244,12 +241,12 @@ class StrictElementReader:
         """Take a value of whatever kind; None if there is none."""
         return self._values.pop(name, None)
 
-    def element(self, name: str) -> "StrictElementReader | None":
+    def element(self, name: str) -> StrictElementReader | None:
         """Take an element within this one; None if there is none."""
         value = self._values.pop(name, None)
         return None if value is None else self._within(value, f"{self.path}.{name}")
 
-    def elements(self, name: str) -> "list[StrictElementReader]":
+    def elements(self, name: str) -> list[StrictElementReader]:
         """Take a repeated element, in order; empty if there is none."""
         values = self._values.pop(name, [])
         if not isinstance(values, list):
@@ -258,7 +255,7 @@ class StrictElementReader:
         found = [self._within(each, f"{self.path}.{name}[{place}]") for place, each in enumerate(values)]
         return [each for each in found if each is not None]
 
-    def _within(self, value: Any, path: str) -> "StrictElementReader | None":
+    def _within(self, value: Any, path: str) -> StrictElementReader | None:
         return self.attempt(lambda: StrictElementReader(value, path, self.left_out, self._refused))
 
     def skip(self, name: str, is_known: Callable[[Any], bool]) -> None:
@@ -349,7 +346,7 @@ def _seconds_of(text: str, path: str, *, is_end: bool) -> int:
     if _MOMENT.fullmatch(text):
         try:
             return int(datetime.fromisoformat(text).replace(microsecond=0).timestamp())
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             raise FhirError(INVALID, path, "there is no such time") from None
     if "T" in text:
         raise FhirError(INVALID, path, "this must have seconds and a time zone: 2026-11-03T10:00:00Z")

@@ -112,7 +112,7 @@ def resource_in_json(content: bytes) -> dict[str, Any] | None:
         return dict(found) if is_resource else None
     except FhirError:
         raise
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

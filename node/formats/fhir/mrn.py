@@ -14,13 +14,13 @@ class Mrn(NamedTuple):
     value: str
 
     @classmethod
-    def parse(cls, text: str) -> "Mrn":
+    def parse(cls, text: str) -> Mrn:
         """Read ``system|value``, or a bare value. A system has no bar, but a value may."""
         system, bar, value = text.partition("|")
         return cls(system, value) if bar else cls("", text)
 
     @classmethod
-    def parse_at_last_bar(cls, text: str) -> "Mrn":
+    def parse_at_last_bar(cls, text: str) -> Mrn:
         """Read an MRN as stored indexes and the seeds of unclaimed charts do. Their bytes must not change."""
         system, _, value = text.rpartition("|")
         return cls(system, value)
@@ -34,7 +34,7 @@ class Mrn(NamedTuple):
         """Write the same value with another system."""
         return f"{system}|{self.value}"
 
-    def may_be(self, other: "Mrn") -> bool:
+    def may_be(self, other: Mrn) -> bool:
         """Tell whether both differ only in their spelling, or in that one was typed without a system."""
         systems = {self.system, other.system}
         is_typed = DESK_SYSTEM in systems and "" not in systems

@@ -84,7 +84,7 @@ class PatientReferenceMatcher:
         name = url.partition("/_history/")[0]
         return name in self.entries or "/".join(name.split("/")[-2:]) in self.entries
 
-    def within(self, bundle: dict[str, Any]) -> "PatientReferenceMatcher":
+    def within(self, bundle: dict[str, Any]) -> PatientReferenceMatcher:
         """Return what a Bundle calls the patient beside that: it may have a Patient entry of its own."""
         ids = set(self.ids)
         urls = set(self.urls)
@@ -345,7 +345,7 @@ class NameTokens(msgspec.Struct, frozen=True):
     given: frozenset[str]
     words: frozenset[str]
 
-    def fits(self, other: "NameTokens") -> bool:
+    def fits(self, other: NameTokens) -> bool:
         """Tell whether both can name one person, who may leave out given names or take a new family name."""
         has_same_words = self.words <= other.words or other.words <= self.words
         if not (self.given or other.given):
@@ -366,7 +366,7 @@ class IdentityTraits(msgspec.Struct, frozen=True):
     births: tuple[tuple[str, ...], ...] = ()
     orders: tuple[str, ...] = ()
 
-    def differences(self, other: "IdentityTraits") -> list[str]:
+    def differences(self, other: IdentityTraits) -> list[str]:
         """Return what cannot be the same person's: ``name``, ``birth date``, ``birth order``. Missing traits fit."""
         fits = {
             "name": [one.fits(two) for one in self.names for two in other.names],
@@ -375,7 +375,7 @@ class IdentityTraits(msgspec.Struct, frozen=True):
         }
         return [trait for trait, found in fits.items() if found and not any(found)]
 
-    def joined(self, other: "IdentityTraits") -> "IdentityTraits":
+    def joined(self, other: IdentityTraits) -> IdentityTraits:
         """Return the traits of both. A whole date replaces its year or month."""
         names = dict.fromkeys((*self.names, *other.names))
         births = dict.fromkeys((*self.births, *other.births))
@@ -384,7 +384,7 @@ class IdentityTraits(msgspec.Struct, frozen=True):
         orders = dict.fromkeys((*self.orders, *other.orders))
         return IdentityTraits(tuple(names)[-KEPT_MAX:], tuple(exact)[-KEPT_MAX:], tuple(orders)[-KEPT_MAX:])
 
-    def blinded(self, digest: Callable[[str], str]) -> "IdentityTraits":
+    def blinded(self, digest: Callable[[str], str]) -> IdentityTraits:
         """Return the traits with a digest in the place of each word and date. They compare as before."""
         names = (
             NameTokens(frozenset(map(digest, each.given)), frozenset(map(digest, each.words))) for each in self.names
@@ -529,7 +529,7 @@ class Demographics(_Particulars, frozen=True, kw_only=True):
         return self.given, self.family, self.birth_date
 
     @property
-    def versions(self) -> list["Demographics"]:
+    def versions(self) -> list[Demographics]:
         """These demographics, and the earlier ones by which the patient is still found."""
         return [self, *(Demographics(*each) for each in self.earlier)]
 
@@ -554,7 +554,7 @@ class Demographics(_Particulars, frozen=True, kw_only=True):
         names = [name_tokens(each) for each in (self.family or self.given, *self.former)]
         return {word for words in names for word in ("".join(words), *{*words} - _PARTICLES) if word}
 
-    def updated(self, new: "Demographics") -> "Demographics":
+    def updated(self, new: Demographics) -> Demographics:
         """Return these with what a file says. A file that lacks a part, or has a former name, removes nothing."""
         if new.version in self.earlier:
             new = msgspec.structs.replace(self, death=new.death)
@@ -577,7 +577,7 @@ class Demographics(_Particulars, frozen=True, kw_only=True):
             contacts=self.contacts if is_old else _updated_contacts(self.contacts, new.contacts),
         )
 
-    def without(self, parts: frozenset[DeletablePart]) -> "Demographics":
+    def without(self, parts: frozenset[DeletablePart]) -> Demographics:
         """Return these without some parts."""
         return msgspec.structs.replace(
             self,
@@ -587,7 +587,7 @@ class Demographics(_Particulars, frozen=True, kw_only=True):
             sex="" if "sex" in parts else self.sex,
         )
 
-    def has_name_of(self, other: "Demographics") -> bool:
+    def has_name_of(self, other: Demographics) -> bool:
         """Tell whether both names fit, by the same rule as their digests do."""
         first, second = (_names({"given": each.given, "family": each.family}) for each in (self, other))
         return any(one.fits(two) for one in first for two in second)

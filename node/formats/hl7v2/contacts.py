@@ -7,7 +7,7 @@ if TYPE_CHECKING:
     from node.formats.hl7v2.parser import Hl7Message
 
 
-def read_contact_elements(message: "Hl7Message") -> dict[str, Any]:
+def read_contact_elements(message: Hl7Message) -> dict[str, Any]:
     """Return ``telecom`` from PID-13 and PID-14, and ``contact`` from NK1, as far as the message has them."""
     kin = [
         {

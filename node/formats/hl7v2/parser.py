@@ -83,7 +83,7 @@ def hl7_to_resources(content: bytes) -> list[Json]:
     return file.resources
 
 
-def parse_messages(content: bytes) -> Iterator["Hl7Message"]:
+def parse_messages(content: bytes) -> Iterator[Hl7Message]:
     """Parse the messages of a file one by one. Its lines may end in any way, and it may be a batch.
 
     Raises:
@@ -117,7 +117,7 @@ def translate_parser_errors() -> Iterator[None]:
 
     try:
         yield
-    except (hl7.ParseException, AssertionError, IndexError):
+    except hl7.ParseException, AssertionError, IndexError:
         raise ValueError("HL7 version 2 with a damaged header") from None
 
 
@@ -201,7 +201,7 @@ class Hl7Message:
                 stated = "Immunization" if is_vaccination and name == "RXA" else kind
                 yield {"resourceType": stated, "code": self._concepts(name, field)}
 
-    def _patient(self, segment: "hl7.Segment") -> Json:
+    def _patient(self, segment: hl7.Segment) -> Json:
         identifiers = (parts for field in (3, 2) for parts in self._field(segment, field) if parts[0])
         return {
             "resourceType": "Patient",
@@ -257,7 +257,7 @@ class Hl7Message:
             for parts in self._field(segment, field_number)
         ]
 
-    def _named(self, name: str) -> list["hl7.Segment"]:
+    def _named(self, name: str) -> list[hl7.Segment]:
         return self._segments.get(name, [])
 
     def all(self, name: str, field_number: int) -> Iterator[list[str]]:
@@ -280,10 +280,10 @@ class Hl7Message:
         """Return the first components of two fields, for each segment with a name."""
         return [(self._value(each, one), self._value(each, other)) for each in self._named(name)]
 
-    def _value(self, segment: "hl7.Segment", field_number: int) -> str:
+    def _value(self, segment: hl7.Segment, field_number: int) -> str:
         return next((parts[0] for parts in self._field(segment, field_number)), "")
 
-    def _field(self, segment: "hl7.Segment", field_number: int, *, is_cut: bool = False) -> Iterator[list[str]]:
+    def _field(self, segment: hl7.Segment, field_number: int, *, is_cut: bool = False) -> Iterator[list[str]]:
         """Yield each repetition of a field as its components: at least six, and the missing ones empty."""
         if field_number >= len(segment):
             return

@@ -43,7 +43,7 @@ class StatedDate(NamedTuple):
         """The date without its time."""
         return self.text[:10]
 
-    def is_before(self, other: "StatedDate") -> bool:
+    def is_before(self, other: StatedDate) -> bool:
         """Tell whether it is certainly the older one."""
         return self.last_ms < other.first_ms
 
@@ -160,7 +160,7 @@ class SummaryEntry(NamedTuple):
             if not re.search("NullFlavor|data-absent-reason", str(each.get("system")))
         }
 
-    def about(self, other: "SummaryEntry", sentence: str) -> str:
+    def about(self, other: SummaryEntry, sentence: str) -> str:
         """Return a sentence about a related entry, with that entry's name if this one has another."""
         return sentence if other.title.lower() == self.title.lower() else f"{other.title}: {sentence}"
 
@@ -171,7 +171,7 @@ class SummaryEntry(NamedTuple):
                 return {str(part.get("url")): part for part in objects_at(each, "extension")}
         return None
 
-    def names_stay(self, stay: "SummaryEntry") -> bool:
+    def names_stay(self, stay: SummaryEntry) -> bool:
         """Tell whether it names an Encounter, by reference or by visit number."""
         names = stay.texts("identifier.value") | {stay.reference}
         paths = (f"{name}.{part}" for name in _STAY_ELEMENTS for part in ("reference", "identifier.value"))

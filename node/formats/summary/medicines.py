@@ -86,7 +86,7 @@ def _find_discharge_lists(
             yield its_list
 
 
-def _build_row(same: Sequence[MedicineEntry], comparison: "_MedicineComparison") -> SummaryRow:
+def _build_row(same: Sequence[MedicineEntry], comparison: _MedicineComparison) -> SummaryRow:
     newest = same[0]
     row = SummaryRow(entries=[each.entry for each in same], date=newest.row_date.text)
     if newest.state in (MedicineState.CURRENT, MedicineState.SINGLE):

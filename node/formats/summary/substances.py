@@ -39,6 +39,6 @@ class MedicineNames:
         self.first_words = {words[0] for words in spelled if words} - {*PRODUCT_FAMILIES}
         self.words = {word for words in spelled for word in words}
 
-    def may_concern(self, other: "MedicineNames") -> bool:
+    def may_concern(self, other: MedicineNames) -> bool:
         """Tell whether a stop of one may concern the other, as that of apixaban concerns "Eliquis (apixaban)"."""
         return bool(self.first_words & other.words or other.first_words & self.words)

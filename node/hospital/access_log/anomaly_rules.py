@@ -125,7 +125,7 @@ class NormalisedAddress(NamedTuple):
     postal_code: str
     town: frozenset[str]
 
-    def is_in_street_of(self, other: "NormalisedAddress") -> bool:
+    def is_in_street_of(self, other: NormalisedAddress) -> bool:
         """Tell whether both are in one street. If one does not state the town, it may be the same."""
         if self.street != other.street:
             return False
@@ -142,7 +142,7 @@ class NormalisedDemographics(NamedTuple):
     birth_date: str = ""
     address: NormalisedAddress | None = None
 
-    def is_same_person(self, other: "NormalisedDemographics") -> bool:
+    def is_same_person(self, other: NormalisedDemographics) -> bool:
         """Tell whether both have one birth date, and share a given name and a family name."""
         return bool(
             self.birth_date

@@ -90,13 +90,13 @@ class LogCipher:
     def _open_text(self, text: bytes) -> str:
         try:
             return self.decrypt(text).decode()
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             return _damaged()
 
     def _open_details(self, what: bytes) -> Details:
         try:
             return _DETAILS.decode(self.decrypt(what))
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             return "", _damaged(), "", ""
 
 

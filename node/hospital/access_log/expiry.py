@@ -1,9 +1,9 @@
 """Deletes the months of the access log that are older than the hospital keeps them."""
 
 import logging
+from typing import override
 
 import trio
-from typing import override
 
 from node.hospital.access_log.store import AccessLogStorageError, LogEntryStore
 from node.hospital.member.context import MemberContext

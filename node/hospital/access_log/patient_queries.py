@@ -10,7 +10,7 @@ registered without a key. A patient's own pass also opens the unclaimed charts t
 import logging
 from collections.abc import Sequence
 from functools import partial
-from typing import Annotated, Any, Literal, NamedTuple, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple
 
 import msgspec
 
@@ -53,7 +53,6 @@ MATCHES_MAX = 64
 SAME_TIME_LINES_MAX = 10_000
 ANSWER_BYTES_MAX = 7 << 20
 
-T = TypeVar("T")
 # What patients see of the staff: name and role, only the role, or neither.
 Names = Literal["name", "role", "withheld"]
 _Ms = Annotated[int, msgspec.Meta(ge=0, le=END_MS)]
@@ -203,7 +202,7 @@ class PatientLogService:
                 return None
             message = log_fetch_grant_signing_bytes(self._context.custodian.chain_id, member, patient_did, int(until))
             verify_signature(person.signing_key, message, bytes.fromhex(signature))
-        except (ValueError, DidError, SignatureError):
+        except ValueError, DidError, SignatureError:
             return None
         return patient, signer
 
@@ -220,7 +219,7 @@ class PatientLogService:
         """
         return await in_thread(self._answer, patient, query, reads_only=True)
 
-    async def of_peer(
+    async def of_peer[T](
         self, member: str, signed_pass: str, query: Query, form: type[T], chart: bytes | None = None
     ) -> T | None:
         """Ask another member about the patient of a pass, or about her unclaimed ``chart``.

@@ -3,9 +3,9 @@
 import logging
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import override
 
 import msgspec
-from typing import override
 
 from caretrace.keys.encryption import SealError
 from node.hospital.access_log.daily_entries import DailyAccessLogger

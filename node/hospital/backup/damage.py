@@ -61,7 +61,7 @@ def is_file_intact(backups: BackupFolder, name: str) -> bool:
                 backups.load(path.stem)
                 _read_lists(backups, path.stem)
                 return True
-    except (BackupError, BlobDamagedError):
+    except BackupError, BlobDamagedError:
         return False
     return not find_corruption(path)
 

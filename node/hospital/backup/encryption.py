@@ -57,7 +57,7 @@ def load_backup_key(path: Path, ask_passphrase: Callable[[], bytes]) -> list[x25
         raise BackupError("keyfile.not_private", str(error)) from None
     except pyrage.DecryptError:
         raise BackupError("passphrase.wrong", f"wrong passphrase for {path}") from None
-    except (pyrage.IdentityError, EncodingError):
+    except pyrage.IdentityError, EncodingError:
         identities = []
     if not identities:
         raise BackupError("backup.no_key", f"{path} is not a private backup key (an age identity)")

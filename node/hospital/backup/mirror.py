@@ -43,7 +43,7 @@ class UploadResult(NamedTuple):
     damaged: list[str]
 
 
-def upload_backups(backups: BackupFolder, bucket: "S3Bucket", progress: Progress) -> UploadResult:
+def upload_backups(backups: BackupFolder, bucket: S3Bucket, progress: Progress) -> UploadResult:
     """Send the intact files that the bucket lacks, and remove those that have expired.
 
     Raises:
@@ -81,7 +81,7 @@ def upload_backups(backups: BackupFolder, bucket: "S3Bucket", progress: Progress
     return UploadResult(len(new), sorted(fetched - damaged), sorted(damaged))
 
 
-def download_backups(bucket: "S3Bucket", backups: BackupFolder, progress: Progress) -> int:
+def download_backups(bucket: S3Bucket, backups: BackupFolder, progress: Progress) -> int:
     """Fetch the files that a folder lacks. Return how many.
 
     Raises:
@@ -107,7 +107,7 @@ def download_backups(bucket: "S3Bucket", backups: BackupFolder, progress: Progre
         return len(new) + download_journal(bucket, objects, backups.folder)
 
 
-def _fetch(bucket: "S3Bucket", backups: BackupFolder, name: str, length: int) -> FileState:
+def _fetch(bucket: S3Bucket, backups: BackupFolder, name: str, length: int) -> FileState:
     make_folder((path := backups.folder / name).parent)
     with private_writer(path, replace=True) as file:
         file.writelines(bucket.download(name, length))

@@ -28,7 +28,7 @@ from contextlib import contextmanager, suppress
 from datetime import datetime
 from hashlib import file_digest
 from pathlib import Path
-from typing import Annotated, Literal, TypeVar
+from typing import Annotated, Literal
 
 import msgspec
 
@@ -39,8 +39,6 @@ from node.hospital.vault.rows import SEGMENTS
 from node.hospital.vault.vault import Vault
 from node.settings.home import ACCESS_LOG_FILE, Home
 from storage.files import make_folder
-
-T = TypeVar("T")
 
 DATA_KEYS = "datakeys"
 TRADE = "trade"
@@ -219,7 +217,7 @@ class BackupFolder:
         """Return the height of the node's ledger just after a set; 0 if that is not known."""
         try:
             return int(self._file(name).with_suffix(".ledger").read_bytes())
-        except (FileNotFoundError, ValueError):
+        except FileNotFoundError, ValueError:
             return 0
 
     def save_ledger_height(self, name: str, height: int) -> None:
@@ -230,7 +228,7 @@ class BackupFolder:
         """Return the blocks that had been archived while a set was the newest; none if that is not known."""
         try:
             first, last = map(int, self._file(name).with_suffix(".archived").read_bytes().split())
-        except (FileNotFoundError, ValueError):
+        except FileNotFoundError, ValueError:
             return range(0)
         return range(first, last + 1)
 
@@ -270,7 +268,7 @@ class BackupFolder:
         try:
             # Not ``glob``, which takes a folder that it cannot read for an empty one.
             files = [path.name for path in (self.folder / "sets").iterdir()]
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return []
         numbers = {found[1]: int(found[2]) for found in map(_SEQUENCE_FILE.match, files) if found}
         names = (found[1] for found in map(_DESCRIPTION.match, files) if found)
@@ -315,7 +313,7 @@ class BackupFolder:
             with suppress(BackupError):
                 yield name, self.outline(name)
 
-    def _decode(self, name: str, form: type[T]) -> T:
+    def _decode[T](self, name: str, form: type[T]) -> T:
         try:
             return msgspec.json.decode(self._file(name).read_bytes(), type=form)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -434,7 +432,7 @@ def read_backup_status(home: Home) -> LastBackupStatus:
     """Return the status of the last backup. A missing or damaged file means that no backup is known."""
     try:
         return msgspec.json.decode(_status_file(home).read_bytes(), type=LastBackupStatus)
-    except (OSError, ValueError, msgspec.DecodeError):
+    except OSError, ValueError, msgspec.DecodeError:
         return LastBackupStatus()
 
 

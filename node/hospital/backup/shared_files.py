@@ -310,7 +310,7 @@ def _find_checksum(path: Path) -> _Checksum | None:
     try:
         checksum = msgspec.json.decode(_checksum_file(path).read_bytes(), type=_Checksum)
         return checksum if checksum.sealed_bytes == path.stat().st_size else None
-    except (FileNotFoundError, msgspec.DecodeError, UnicodeDecodeError):
+    except FileNotFoundError, msgspec.DecodeError, UnicodeDecodeError:
         return None
 
 

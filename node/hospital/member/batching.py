@@ -3,23 +3,20 @@
 import math
 from collections.abc import Awaitable, Callable, Hashable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import trio
 
 from caretrace.protocol.access import READS_MAX
 
-Name = TypeVar("Name", bound=Hashable)
-T = TypeVar("T")
-U = TypeVar("U")
-Send = Callable[[Sequence[Name]], Awaitable[Mapping[Name, T]]]
+type Send[Name: Hashable, T] = Callable[[Sequence[Name]], Awaitable[Mapping[Name, T]]]
 
 GATHER_S = 0.1
 GATHER_GROUPS_S = 0.3
 """The wait for a transaction with several records. These usually belong to a page that needs the others too."""
 
 
-async def run_concurrently(calls: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:
+async def run_concurrently[T](calls: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:
     """Run calls at the same time, and return their results in order. After all have ended, raise the first error."""
     if len(calls) == 1:
         return [await calls[0]()]
@@ -40,7 +37,7 @@ async def run_concurrently(calls: Sequence[Callable[[], Awaitable[T]]]) -> list[
     return [results[place] for place in range(len(calls))]
 
 
-async def run_both(first: Callable[[], Awaitable[T]], second: Callable[[], Awaitable[U]]) -> tuple[T, U]:
+async def run_both[T, U](first: Callable[[], Awaitable[T]], second: Callable[[], Awaitable[U]]) -> tuple[T, U]:
     """Like ``run_concurrently``, for two calls whose results have different types."""
     results: list[Any] = await run_concurrently([first, second])
     return results[0], results[1]
@@ -85,7 +82,7 @@ class SubmissionBarrier:
         self._all_ready = trio.Event()
 
 
-class _Group(Generic[Name, T]):
+class _Group[Name: Hashable, T]:
     """The names in one request, and its results; None if it was not sent."""
 
     def __init__(self) -> None:
@@ -94,7 +91,7 @@ class _Group(Generic[Name, T]):
         self.results: Mapping[Name, T] | Exception | None = None
 
 
-class _BatchQueue(Generic[Name, T]):
+class _BatchQueue[Name: Hashable, T]:
     """The requests with one key: the group that still accepts names, and a limit for those that are running."""
 
     def __init__(self, concurrency: int) -> None:
@@ -103,7 +100,7 @@ class _BatchQueue(Generic[Name, T]):
         self.users = 0
 
 
-class RequestBatcher(Generic[Name, T]):
+class RequestBatcher[Name: Hashable, T]:
     """Batches lookups by name. Names that arrive while requests are running are combined into the next request.
 
     Each result comes from a request that was sent after its caller had asked, so it is never stale.
@@ -167,7 +164,7 @@ class RequestBatcher(Generic[Name, T]):
         return group.results
 
 
-async def _send_group(send: Send[Name, T], names: Sequence[Name]) -> Mapping[Name, T] | Exception:
+async def _send_group[Name: Hashable, T](send: Send[Name, T], names: Sequence[Name]) -> Mapping[Name, T] | Exception:
     try:
         return await send(names)
     except Exception as error:  # noqa: BLE001 - each waiting task raises it

@@ -4,16 +4,14 @@ A mere notification needs no such check, and is a plain callback.
 """
 
 from collections.abc import Iterable
-from typing import Generic, TypeVar, cast
-
-T = TypeVar("T")
+from typing import cast
 
 
 class MissingHookError(Exception):
     """The wiring has not installed a required hook. This is a bug, so no request handles it."""
 
 
-class RequiredHook(Generic[T]):
+class RequiredHook[T]:
     """An attribute without a default, which the wiring assigns once both components exist."""
 
     def __set_name__(self, owner: type, name: str) -> None:

@@ -3,10 +3,9 @@
 import logging
 from abc import abstractmethod
 from collections.abc import Iterable, Sequence
-from typing import ClassVar, NamedTuple
+from typing import ClassVar, NamedTuple, override
 
 import trio
-from typing import override
 
 from caretrace.protocol.codec import Uint
 from caretrace.protocol.transaction import decode_transaction

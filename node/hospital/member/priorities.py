@@ -62,7 +62,7 @@ class _Queue:
         self.entrance = trio.Lock()
         self.turn: _Turn | None = None
 
-    async def wait_for_turn(self, ahead: Sequence["_Queue"]) -> None:
+    async def wait_for_turn(self, ahead: Sequence[_Queue]) -> None:
         """Wait until the turn before is over, and the more urgent queues ``ahead`` are empty."""
         if self.count == 1 and not any(each.count for each in ahead):
             return

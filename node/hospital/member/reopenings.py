@@ -4,9 +4,7 @@ A *reopening* continues the ledger from an earlier block, the *cut*, and drops t
 """
 
 from collections.abc import Sequence
-from typing import Protocol, runtime_checkable
-
-from typing import override
+from typing import Protocol, override, runtime_checkable
 
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread

@@ -3,10 +3,9 @@
 import math
 from abc import abstractmethod
 from collections.abc import Iterable, Sequence
-from typing import ClassVar
+from typing import ClassVar, override
 
 import trio
-from typing import override
 
 from node.hospital.member.context import MemberContext
 from node.hospital.member.patient_worker import PersistentPatientWorker

@@ -1,14 +1,11 @@
 """Lets requests that follow each other closely, such as the searches of one chart, share what they look up."""
 
 from collections.abc import Callable, Hashable
-from typing import NamedTuple, TypeVar, TypeVarTuple, cast
+from typing import NamedTuple, cast
 
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.vault.store import CustodyStore
-
-T = TypeVar("T")
-Arguments = TypeVarTuple("Arguments")
 
 
 class _Moment(NamedTuple):
@@ -29,7 +26,9 @@ class SharedLookups:
         self._moment: _Moment | None = None
         self._results = dict[Hashable, object]()
 
-    async def get(self, look_up: Callable[[*Arguments], T], *arguments: *Arguments, reads_only: bool = True) -> T:
+    async def get[*Arguments, T](
+        self, look_up: Callable[[*Arguments], T], *arguments: *Arguments, reads_only: bool = True
+    ) -> T:
         """Like ``in_thread``, for a function of only the store, the ledger and the time. Do not change its result."""
         now = _Moment(self._store.writes, self._context.ledger.head.height, self._context.wall_ms() // 1000)
         if now != self._moment:

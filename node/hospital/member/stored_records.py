@@ -7,12 +7,11 @@ import logging
 from abc import abstractmethod
 from collections.abc import Iterable, Sequence
 from itertools import islice
-from typing import ClassVar
+from typing import ClassVar, override
 
 import trio
 from msgspec import Struct
 from msgspec.structs import replace
-from typing import override
 
 from caretrace.keys.encryption import BlobError, SealError
 from caretrace.protocol.ids import IdKind

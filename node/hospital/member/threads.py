@@ -2,7 +2,6 @@
 
 import sys
 from collections.abc import Callable
-from typing import TypeVar, TypeVarTuple
 
 import trio
 
@@ -12,8 +11,6 @@ from storage.journal import waiting_at_end
 THREADS_MAX = 16
 SWITCH_S = 0.0005
 
-T = TypeVar("T")
-Arguments = TypeVarTuple("Arguments")
 
 _limiter: trio.lowlevel.RunVar[trio.CapacityLimiter] = trio.lowlevel.RunVar("disk threads")
 
@@ -38,7 +35,9 @@ def shorten_gil_switch_interval() -> None:
     sys.setswitchinterval(SWITCH_S)
 
 
-async def in_thread(function: Callable[[*Arguments], T], *arguments: *Arguments, reads_only: bool = False) -> T:
+async def in_thread[*Arguments, T](
+    function: Callable[[*Arguments], T], *arguments: *Arguments, reads_only: bool = False
+) -> T:
     """Call a function that blocks on a disk or an object store, in one of at most ``THREADS_MAX`` threads.
 
     With ``reads_only``, a cancelled caller does not wait for the end of the call. So a node can stop at once.
@@ -50,6 +49,6 @@ async def in_thread(function: Callable[[*Arguments], T], *arguments: *Arguments,
         )
 
 
-def _call(function: Callable[[*Arguments], T], arguments: tuple[*Arguments]) -> T:
+def _call[*Arguments, T](function: Callable[[*Arguments], T], arguments: tuple[*Arguments]) -> T:
     with waiting_at_end():
         return function(*arguments)

@@ -11,10 +11,10 @@ from functools import partial
 from hashlib import sha256
 from io import BytesIO
 from pathlib import Path
+from typing import override
 
 import trio
 from nacl.utils import random
-from typing import override
 
 from caretrace.keys.private_file import sync_folder, write_private
 from caretrace.protocol.codec import DecodeError, Value, encode
@@ -179,7 +179,7 @@ class TransactionOutbox(Worker[Path]):
     def _read(self, path: Path) -> Transaction | None:
         try:
             return decode_transaction(path.read_bytes())
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         except DecodeError as error:
             log.error("the stored transaction %s is damaged, and is not submitted: %s", path, error)

@@ -10,10 +10,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
-from typing import ClassVar, Generic, TypeVar
+from typing import ClassVar, override
 
 import trio
-from typing import override
 
 from caretrace.protocol.block import OUTCOME, Event, Header
 from caretrace.protocol.transaction import Transaction
@@ -23,7 +22,6 @@ from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, Vau
 CURRENT_EVERY_S = 1.0
 DAMAGE_RETRY_S = 60.0
 
-Key = TypeVar("Key", bound=Hashable)
 
 log = logging.getLogger("caretrace.custody")
 
@@ -50,7 +48,7 @@ class CommittedBlock:
                 yield from ((transaction, event) for event in OUTCOME.decode(outcome).events)
 
 
-class Worker(ABC, Generic[Key]):
+class Worker[Key: Hashable](ABC):
     """One kind of background work. A job is identified by a key, such as a patient or a product.
 
     Attributes:
@@ -209,7 +207,7 @@ class Worker(ABC, Generic[Key]):
         self._is_starting = False
 
 
-class LaneWorker(Worker[Key]):
+class LaneWorker[Key: Hashable](Worker[Key]):
     """A worker without rounds. The jobs of one lane, such as a patient, run in order, and no lane waits for another."""
 
     def __init__(self, context: MemberContext) -> None:
@@ -289,7 +287,9 @@ class SingleJobWorker(Worker[None]):
         return () if await self.do() else keys
 
 
-async def run_jobs_concurrently(keys: Iterable[Key], work: Callable[[Key], Awaitable[bool]]) -> list[Key]:
+async def run_jobs_concurrently[Key: Hashable](
+    keys: Iterable[Key], work: Callable[[Key], Awaitable[bool]]
+) -> list[Key]:
     """Run all jobs concurrently. Return those for which ``work`` returns False."""
     unfinished = []
 

@@ -9,10 +9,10 @@ that each costs only one timeout.
 
 import logging
 from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Sequence
+from typing import override
 
 import msgspec
 import trio
-from typing import override
 
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value
 from caretrace.protocol.people import PatientRegistered, PractitionerEnrolled

@@ -194,7 +194,7 @@ class PatientMessageExchange:
         try:
             content = open_message(custodian.encryption_secrets, request.sealed, subject)
             details = msgspec.json.decode(content, type=PrivateMessageDetails)
-        except (SealError, msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except SealError, msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             raise RequestRefusedError("message.invalid") from None
         if request.kind != "erasure" and not details.words.strip():
             raise RequestRefusedError("message.invalid")

@@ -8,10 +8,9 @@ from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, override
 
 import msgspec
-from typing import override
 
 from caretrace.answers.product import Product
 from caretrace.keys.did import parse_did

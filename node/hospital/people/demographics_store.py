@@ -312,7 +312,7 @@ class DemographicsStore:
                     self._unlist(_value_index(mrn), mrn)
                 self.removals += 1
 
-    def adopted_mrn(self, old: "DemographicsStore", member: str, mrn: str) -> str:
+    def adopted_mrn(self, old: DemographicsStore, member: str, mrn: str) -> str:
         """Return what an MRN of the predecessor ``member`` is called here.
 
         It gets the member's name if it has no system of its own, or if it belongs to somebody else here.
@@ -332,12 +332,12 @@ class DemographicsStore:
         born = (mrn for day in days for mrn in self._listed(_Index(_BORN, day)))
         return [*dict.fromkeys((*with_chart, *born))]
 
-    def adopt(self, old: "DemographicsStore", member: str, mrns: Iterable[str]) -> None:
+    def adopt(self, old: DemographicsStore, member: str, mrns: Iterable[str]) -> None:
         """Add a predecessor's patients with these MRNs. A name that is known here stays."""
         for found in old._patients(mrns):
             self._adopt(old, member, found)
 
-    def _adopt(self, old: "DemographicsStore", member: str, found: PatientWithDemographics) -> None:
+    def _adopt(self, old: DemographicsStore, member: str, found: PatientWithDemographics) -> None:
         with self._changing:
             names = {mrn: self.adopted_mrn(old, member, mrn) for mrn in found.mrns}
             for mrn, renamed in names.items():

@@ -176,7 +176,7 @@ class StoredChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defau
         links = filter(None, map(self.link_to, charts))
         return any(("national identifier", False) in link.traits for link in links)
 
-    def with_link(self, link: ChartLink, *, restricts: bool) -> "StoredChartRelations":
+    def with_link(self, link: ChartLink, *, restricts: bool) -> StoredChartRelations:
         """Return them with a new or changed link. If it ``restricts``, the other chart's exclusions apply."""
         if any((each.chart, each.grade) == (link.chart, link.grade) for each in self.graded):
             graded = tuple(link if each.chart == link.chart else each for each in self.graded)
@@ -270,7 +270,7 @@ class ChartRelationStore:
         charts = {did for did, each in _decoded(self._unindexed.peek()) if is_wanted(each)}
         try:
             found = _decoded(self._unindexed.load(charts.union(indexed())))
-        except (RowDamagedError, DataKeyDamagedError):
+        except RowDamagedError, DataKeyDamagedError:
             found = self.all()
         return ((did, each) for did, each in found if is_wanted(each))
 
@@ -301,7 +301,7 @@ class ChartRelationStore:
     def _is_mark_correct(self, chart: bytes, known: StoredChartRelations) -> bool:
         try:
             return bool(self._peer_work.get(chart)) == _has_peer_work(known)
-        except (RowDamagedError, DataKeyDamagedError):
+        except RowDamagedError, DataKeyDamagedError:
             return False
 
     def _index(self, chart: bytes, known: StoredChartRelations) -> None:

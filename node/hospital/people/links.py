@@ -6,10 +6,9 @@ Only the patient's hospital can decrypt a link. Without an exclusion, no other m
 import logging
 from collections.abc import Iterator, Sequence
 from functools import partial
-from typing import Annotated
+from typing import Annotated, override
 
 import msgspec
-from typing import override
 
 from caretrace.keys.encryption import open_link, signer_of_link
 from caretrace.protocol.codec import Form, Uint, Value

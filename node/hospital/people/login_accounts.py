@@ -51,7 +51,7 @@ class LoginAccount(msgspec.Struct, frozen=True, kw_only=True):
     name: str = ""
     is_new: bool = False
     recognised_as: tuple[bytes, ...] = ()
-    mapped_to: "ExpectedAccount | None" = None
+    mapped_to: ExpectedAccount | None = None
 
 
 class ExpectedAccount(msgspec.Struct, frozen=True):

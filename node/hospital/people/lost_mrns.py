@@ -6,10 +6,10 @@ the unclaimed charts that were registered since the restore withhold their sensi
 
 from collections.abc import Awaitable, Callable, Iterator
 from threading import Lock
+from typing import override
 
 import msgspec
 from msgspec.structs import replace
-from typing import override
 
 from caretrace.protocol.declaring import StateReader
 from node.hospital.member.context import MemberContext

@@ -111,7 +111,7 @@ class MpiEntry(Struct, frozen=True, kw_only=True):
     person: Demographics = NOBODY
     state: MrnState = MrnState()
 
-    def changed(self, **state: object) -> "MpiEntry":
+    def changed(self, **state: object) -> MpiEntry:
         """Return the entry with other fields in its state."""
         return replace(self, state=replace(self.state, **state))
 

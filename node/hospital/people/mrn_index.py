@@ -273,7 +273,7 @@ class MrnIndex:
         """Tell whether this store has made a move, or has decided to skip it. A damaged row still shows that."""
         try:
             return self._moved.get(self._move_row_name(move)) is not None
-        except (RowDamagedError, DataKeyDamagedError):
+        except RowDamagedError, DataKeyDamagedError:
             return True
 
     def _move_row_name(self, move: MrnMoveInTombstone) -> bytes:
@@ -293,9 +293,7 @@ class MrnIndex:
         self._moved.put(self._move_row_name(move), move)
         self._move_count += 1
 
-    def adopt(
-        self, old: "MrnIndex", patient: bytes, mrn: str, names: Mapping[str, str], traits: IdentityTraits
-    ) -> None:
+    def adopt(self, old: MrnIndex, patient: bytes, mrn: str, names: Mapping[str, str], traits: IdentityTraits) -> None:
         """Link a predecessor's ``mrn`` of a patient with some traits. ``names`` has their MRNs as written here."""
         renamed = names[mrn]
         with self._changing:

@@ -51,7 +51,7 @@ class MatchedPatient(msgspec.Struct, frozen=True, kw_only=True):
     sex: str = ""
 
     @classmethod
-    def of(cls, member: str, patient: PatientWithDemographics, *, is_exact: bool = True) -> "MatchedPatient":
+    def of(cls, member: str, patient: PatientWithDemographics, *, is_exact: bool = True) -> MatchedPatient:
         """Show one of this ``member``'s own patients."""
         person = patient.person
         return cls(

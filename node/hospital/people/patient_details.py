@@ -7,7 +7,6 @@ import logging
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import TypeVar
 
 import trio
 from msgspec.structs import replace
@@ -44,7 +43,6 @@ from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import CUSTODIANS, PEOPLE
 from node.ledger.contracts.signers import active_members_or_successors
 
-T = TypeVar("T")
 log = logging.getLogger("caretrace.custody")
 
 
@@ -205,7 +203,7 @@ class PatientDetails:
             if self._rights_of(request.practitioner, each).may_learn_identity
         ]
 
-    async def _answer(self, peer: str, request: NameRequest, read: Callable[[], Awaitable[T]]) -> T | None:
+    async def _answer[T](self, peer: str, request: NameRequest, read: Callable[[], Awaitable[T]]) -> T | None:
         """Answer for a clinician of the asking member. Answer None if this node cannot, or may not."""
         if not await is_peers_clinician(self._context, peer, request):
             return None

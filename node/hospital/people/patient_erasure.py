@@ -12,12 +12,11 @@ restore gives it back to the wrong chart.
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Literal, NamedTuple
+from typing import Literal, NamedTuple, override
 
 import msgspec
 import trio
 from msgspec.structs import replace
-from typing import override
 
 from caretrace.keys.did import encode_did
 from node.formats.fhir.mrn import normalise_mrn
@@ -136,7 +135,7 @@ class _Eraser:
     def _is_done(self, name: bytes) -> bool:
         try:
             return bool((step := self._progress.get(name)) and step.is_marked)
-        except (RowDamagedError, DataKeyDamagedError):
+        except RowDamagedError, DataKeyDamagedError:
             # ``remove`` then fails for this erasure alone.
             return False
 

@@ -69,7 +69,7 @@ class ReceivedNotice(msgspec.Struct, frozen=True):
         """Whether it states a death that counts."""
         return self.notice.has_died and not self.is_death_ended
 
-    def followed_by(self, member: str, notice: PersonNotice) -> "ReceivedNotice":
+    def followed_by(self, member: str, notice: PersonNotice) -> ReceivedNotice:
         """Return the sender's next notice. The desk's decision holds as long as its cause is the same."""
         is_opt_out_ended = self.is_opt_out_ended and notice.opted_out_ms == self.notice.opted_out_ms
         kept = self if notice.has_died else ReceivedNotice(self.chart, member, notice)

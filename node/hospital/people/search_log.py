@@ -140,5 +140,5 @@ class PatientSearchLog:
             encrypted = b64decode(line, validate=True)  # Otherwise a damaged line break would hide the next entry.
             content = open_at_rest(self._custodian.encryption_secrets, encrypted, _NOTE_SUBJECT)
             return msgspec.msgpack.decode(content, type=SearchLogEntry)
-        except (SealError, ValueError):
+        except SealError, ValueError:
             return None

@@ -50,7 +50,7 @@ class TombstoneEffects:
                     self._protections.merge(map(_as_flag, history))
                 elif each is history[-1] and each.subject in ("objection", "withdrawal"):
                     self._objections.merge(_as_opt_outs(history, "objection"), _as_opt_outs(history, "withdrawal"))
-            except (RowDamagedError, DataKeyDamagedError):
+            except RowDamagedError, DataKeyDamagedError:
                 blocked.add(key)
         return blocked
 

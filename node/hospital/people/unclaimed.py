@@ -132,7 +132,7 @@ class RegistrationOptOut(msgspec.Struct, frozen=True):
     cause: ChangeAttribution
     origin: str = ""
 
-    def ends(self, noted: "RegistrationOptOut") -> bool:
+    def ends(self, noted: RegistrationOptOut) -> bool:
         """Tell whether this withdrawal ends an objection. One with an origin ends only what came from there."""
         is_later = self.cause.time_ms >= noted.cause.time_ms
         return is_later and self.origin in ("", noted.origin) and Mrn.parse(self.number).may_be(Mrn.parse(noted.number))

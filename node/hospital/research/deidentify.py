@@ -306,7 +306,7 @@ class Deidentifier:
             if self.dates == "exact":
                 parse_span_ms(text, "")
             day = date.fromisoformat((text + "-01-01")[:10])
-        except (ValueError, FhirError):
+        except ValueError, FhirError:
             return None
         # An event of 95 years ago would tell an age that the band hides.
         if not -1 <= self._today.year - day.year <= AGE_MAX:

@@ -23,7 +23,7 @@ import logging
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import trio
 from msgspec.structs import replace
@@ -90,8 +90,6 @@ from node.ledger.views.disclosure import StateWithDisclosurePermits
 from node.ledger.views.rendering import format_time_ms
 from node.metrics import Metrics
 
-K = TypeVar("K")
-V = TypeVar("V", "_PendingRequest", "_UsablePermit")
 log = logging.getLogger("caretrace.logins")
 
 
@@ -131,7 +129,7 @@ class PermitDecisions(NamedTuple):
 
     permits: tuple[Permit, ...]
     refused: tuple[FailedRead, ...]
-    disclosed: Mapping[str, "_Disclosed"]
+    disclosed: Mapping[str, _Disclosed]
 
 
 _Disclosed = tuple[Permit, ReleasedKeyAndCiphertext] | SsoRequestError
@@ -519,7 +517,7 @@ class ReadPermitService:
             permits.append(replace(self._to_permit(each.access, entry, record), is_new=True))
         refused += (_refused(IdKind.RECORD.id(denied.record), denied.code, outcome.id) for denied in decided.refused)
 
-    def _remember(self, known: OrderedDict[K, V], key: K, value: V) -> None:
+    def _remember[K, V: ("_PendingRequest", "_UsablePermit")](self, known: OrderedDict[K, V], key: K, value: V) -> None:
         """Remember a request for about an hour."""
         known[key] = value
         known.move_to_end(key)
@@ -755,7 +753,7 @@ class ReadPermitService:
                 require_accepted(outcome)
 
 
-def _in_groups(reads: Sequence[K]) -> list[Sequence[K]]:
+def _in_groups[K](reads: Sequence[K]) -> list[Sequence[K]]:
     """Split reads into groups that fit into one request, serving or confirmation."""
     return [reads[at : at + READS_MAX] for at in range(0, len(reads), READS_MAX)]
 

@@ -21,7 +21,7 @@ class AccountScheme(NamedTuple):
     person_claim: str
 
     @classmethod
-    def of(cls, settings: GatewaySettings) -> "AccountScheme":
+    def of(cls, settings: GatewaySettings) -> AccountScheme:
         """Return the scheme of some settings, with the preset's claim as the default."""
         from node.hospital.sso.presets import user_token_rules
 

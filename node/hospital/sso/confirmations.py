@@ -7,9 +7,9 @@ committed. A *seed* is the reader's secret signing key.
 
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
+from typing import override
 
 import trio
-from typing import override
 
 from caretrace.protocol.access import READS_MAX, ReceiveReads
 from caretrace.protocol.transaction import Transaction

@@ -244,7 +244,7 @@ def _reason_in(response: BaseHTTPResponse) -> str:
     try:
         body = http_client.read_body(response, _ERROR_BYTES_MAX, TIMEOUT_S)
         reason = format_oauth_error(msgspec.json.decode(body, type=dict[str, Any]))
-    except (OSError, http_client.ResponseTooLargeError, ValueError, msgspec.DecodeError, RecursionError):
+    except OSError, http_client.ResponseTooLargeError, ValueError, msgspec.DecodeError, RecursionError:
         return ""
     return reason and f": {reason}"
 

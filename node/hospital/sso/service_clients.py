@@ -235,7 +235,7 @@ def _read_public(data: bytes) -> KeySet:
         return parse_jwks(data)
     try:
         key = load_pem_public_key(data)
-    except (ValueError, JoseError):
+    except ValueError, JoseError:
         raise ValueError("this is neither a JWK set nor a public key as PEM") from None
     kind: type[RSAKey | ECKey | OKPKey]
     if isinstance(key, RSAPublicKey):

@@ -24,19 +24,16 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from hashlib import sha256
-from typing import Any, TypeVar
+from typing import Any, override
 
 import msgspec
 from joserfc.errors import JoseError, UnsupportedAlgorithmError
 from joserfc.jwk import Key, KeySet, OctKey, import_key
 from joserfc.jws import CompactSignature, JWSRegistry, extract_compact, validate_compact
 from msgspec.structs import replace
-from typing import override
 
 from caretrace.protocol.codes import PURPOSES
 from node.settings.config import without_default_port
-
-T = TypeVar("T")
 
 ALGORITHMS = ("ES256", "ES384", "RS256", "RS384", "RS512", "PS256", "EdDSA", "Ed25519")
 _SECRET_BYTES_MIN = {"HS256": 32, "HS384": 48, "HS512": 64}
@@ -442,12 +439,12 @@ def parse_unverified_jwt(token: str) -> CompactSignature:
     """
     try:
         return extract_compact(token.encode(), registry=_REGISTRY)
-    except (JoseError, ValueError, TypeError, RecursionError):
+    except JoseError, ValueError, TypeError, RecursionError:
         detail = "this is not a signed JWT; the node cannot check a provider's opaque or encrypted tokens"
         raise TokenError("token.malformed", detail) from None
 
 
-def decode_claims(payload: bytes, kind: type[T]) -> T:
+def decode_claims[T](payload: bytes, kind: type[T]) -> T:
     """Read the claims of a JWT.
 
     Raises:
@@ -483,7 +480,7 @@ def verify_signature(signed: CompactSignature, keys: KeySet) -> None:
 def _has_signed(key: Key, signed: CompactSignature, registry: JWSRegistry = _REGISTRY) -> bool:
     try:
         return validate_compact(signed, key, registry=registry)
-    except (JoseError, ValueError, TypeError):
+    except JoseError, ValueError, TypeError:
         return False
 
 
@@ -512,7 +509,7 @@ def _usable(listed: Sequence[Any]) -> Iterator[Key]:
             continue
         try:
             key = import_key(each)
-        except (JoseError, ValueError, TypeError, KeyError):
+        except JoseError, ValueError, TypeError, KeyError:
             continue
         if not isinstance(key, OctKey):
             yield key

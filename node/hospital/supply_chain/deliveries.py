@@ -6,11 +6,10 @@ The stock store keeps each message until it was sent, so none is lost if the nod
 
 import logging
 from collections.abc import Iterable, Sequence
-from typing import Annotated, Any
+from typing import Annotated, Any, override
 
 import msgspec
 import trio
-from typing import override
 
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value, encode
 from caretrace.protocol.product import (

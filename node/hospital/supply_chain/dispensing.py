@@ -12,11 +12,11 @@ The worker reports it later. If the ledger refuses, the handover stays unreporte
 import logging
 from collections import defaultdict
 from collections.abc import Sequence
+from typing import override
 
 import trio
 from msgspec.structs import replace
 from nacl.utils import random
-from typing import override
 
 from caretrace.protocol.codec import tagged_digest
 from caretrace.protocol.declaring import DECLARED

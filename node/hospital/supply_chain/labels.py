@@ -23,7 +23,7 @@ class PackLabel(NamedTuple):
     serial: str | None = None
     expiry: str | None = None
 
-    def normalised(self) -> "PackLabel":
+    def normalised(self) -> PackLabel:
         """Return the label with valid numbers, or raise ``Gs1Error``."""
         lot = None if self.lot is None else gs1.lot(self.lot)
         serial = None if self.serial is None else gs1.serial(self.serial)

@@ -14,7 +14,6 @@ Nothing else is stored: after a start, the worker finds these entries among thos
 
 import logging
 from collections.abc import Sequence
-
 from typing import override
 
 from node.hospital.member.context import MemberContext

@@ -12,9 +12,9 @@ The recipient of a dispensing cannot be recovered, because the ledger has only a
 import logging
 from bisect import bisect_right
 from collections.abc import Callable
+from typing import override
 
 import trio
-from typing import override
 
 from caretrace.protocol.block import Event
 from caretrace.protocol.codec import Form, Uint, encode

@@ -4,10 +4,9 @@ import logging
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cache
-from typing import NamedTuple, cast
+from typing import NamedTuple, cast, override
 
 import trio
-from typing import override
 
 from caretrace.protocol.product import Level, LotRecalled, RecallReason, lot_id
 from caretrace.protocol.product_state import COMPANY_PREFIXES, LOTS, SERIES, LotEntry, holds

@@ -20,10 +20,9 @@ the maker accepts them, and then it sends a report without shares.
 
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, override
 
 import trio
-from typing import override
 
 from caretrace.protocol.block import Event
 from caretrace.protocol.codec import encode

@@ -115,7 +115,7 @@ class GivenItem(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """Its unit on the ledger, if it has a ``series``."""
         return LedgerUnitId(self.series, self.number)
 
-    def of_unit(self, unit: LedgerUnitId) -> "GivenItem":
+    def of_unit(self, unit: LedgerUnitId) -> GivenItem:
         """Return a new entry for the same recipient, about a unit of the ledger."""
         return replace(self, id=random(ID_BYTES), series=unit.series, number=unit.number, is_verified=True)
 

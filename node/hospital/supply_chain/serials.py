@@ -26,12 +26,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from sqlite3 import Connection
 from threading import Lock
-from typing import Annotated, NamedTuple
+from typing import Annotated, NamedTuple, override
 
 import msgspec
 import trio
 from msgspec import json
-from typing import override
 
 from caretrace.merkle import list_tree
 from caretrace.protocol.codec import Form, encode

@@ -56,7 +56,7 @@ class ShipmentTerms(Value, frozen=True):
         price = self.price.digest() if isinstance(self.price, ShipmentPrice) else self.price
         return tagged_digest(b"CARETRACE/terms/1", self.parties.digest(), price)
 
-    def without_price(self) -> "ShipmentTerms":
+    def without_price(self) -> ShipmentTerms:
         """Return the terms that later receivers of the goods may see."""
         return ShipmentTerms(self.parties, self.price.digest()) if isinstance(self.price, ShipmentPrice) else self
 

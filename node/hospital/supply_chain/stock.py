@@ -7,9 +7,7 @@ key holds the outermost one (``contracts.product``). A container's *label* is it
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import NamedTuple
-
-from typing import override
+from typing import NamedTuple, override
 
 from caretrace.protocol import gs1
 from caretrace.protocol.declaring import StateReader

@@ -139,7 +139,7 @@ class S3Bucket:
     def _uploads(self) -> PrivateFolder:
         return PrivateFolder(self._notes)
 
-    def begin(self, name: str) -> "ObjectWriter":
+    def begin(self, name: str) -> ObjectWriter:
         """Begin a file of any length. Its local mark stays until the file is kept or removed."""
         with self._lock:
             self._under_way.add(name)
@@ -302,7 +302,7 @@ class S3Bucket:
             return {each["path"]: each["size"] for part in obstore.list(self._store, f"{name}/") for each in part}
 
 
-def _provide(credentials: Callable[[], S3Credentials]) -> "S3Credential":
+def _provide(credentials: Callable[[], S3Credentials]) -> S3Credential:
     """Return credentials in the form that the store's library expects."""
     known = credentials()
     return {
@@ -500,7 +500,7 @@ class BucketObjectVersions:
                 method, f"{base}{target}?{asked}", headers, None, self._tls, self._timeout_s
             ) as response:
                 body = http_client.read_body(response, _ANSWER_BYTES_MAX, self._timeout_s)
-        except (OSError, http_client.ResponseTooLargeError):
+        except OSError, http_client.ResponseTooLargeError:
             raise VaultUnreachableError("the object store does not answer") from None
         if response.status >= 300:
             code = body.decode(errors="replace").partition("<Code>")[2].partition("</Code>")[0][:64]

@@ -14,11 +14,10 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from hashlib import blake2b
-from typing import Annotated
+from typing import Annotated, override
 
 import msgspec
 from nacl.utils import random
-from typing import override
 
 from caretrace.keys.encryption import (
     BLOB_ID_BYTES,

@@ -81,7 +81,7 @@ def _is_private_key(path: Path) -> bool:
 
     try:
         load_pem_private_key(path.read_bytes(), None)
-    except (TypeError, ValueError, UnsupportedAlgorithm):
+    except TypeError, ValueError, UnsupportedAlgorithm:
         return False
     return True
 
@@ -270,7 +270,7 @@ class FileInventory:
                 known = self._marks_by_state[name] = state, mark
         except FileNotFoundError:
             return ""
-        except (OSError, sqlite3.Error):
+        except OSError, sqlite3.Error:
             return None  # ``damaged`` says why.
         return known[1]
 

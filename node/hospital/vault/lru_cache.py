@@ -3,14 +3,11 @@
 from collections import OrderedDict
 from collections.abc import Hashable
 from threading import Lock
-from typing import Generic, TypeVar
 
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
 _ABSENT = (None, 0)
 
 
-class BoundedCache(Generic[K, V]):
+class BoundedCache[K: Hashable, V]:
     """A thread-safe cache with a maximum number, or weight, of entries."""
 
     def __init__(self, count_max: int) -> None:

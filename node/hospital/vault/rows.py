@@ -107,7 +107,7 @@ def decrypt_row(key: bytes, encrypted: bytes) -> tuple[str, bytes]:
         # Attack: an invented backup has a row whose name is a path, under which the store would look for a file.
         if key != NO_KEY and NAME.match(text := name.decode()):
             return text, content
-    except (InvalidTag, ValueError, TypeError):
+    except InvalidTag, ValueError, TypeError:
         pass
     raise RowDamagedError("a row of the store or its key is damaged")
 

@@ -35,7 +35,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain, islice
 from threading import Lock, RLock, local
-from typing import TypeVar, cast
+from typing import cast
 from weakref import WeakValueDictionary
 
 from node.hospital.vault.errors import (
@@ -72,8 +72,6 @@ from node.hospital.vault.store_files import (
 from node.hospital.vault.store_repair import check_index_entries_beside_tag, find_row, find_slot, rebuild_database
 from storage import journal
 from storage.sqlite import checkpoint_wal, find_corruption
-
-T = TypeVar("T")
 
 log = logging.getLogger("caretrace.custody")
 
@@ -194,7 +192,7 @@ class CustodyStore:
             thread.seen = None
             thread.looked_up = None
 
-    def look_up_once(self, look_up: Callable[[bytes], T], key: bytes) -> T:
+    def look_up_once[T](self, look_up: Callable[[bytes], T], key: bytes) -> T:
         """Call a function that depends only on rows. ``cached_reads`` keeps its result, which must be immutable."""
         thread = self._thread
         results = thread.looked_up
@@ -557,13 +555,13 @@ class CustodyStore:
         if damage := damage or self._unrepaired:
             self._repair(damage, repairs)
 
-    def _repairing(self, call: Callable[..., T], *arguments: object) -> T:
+    def _repairing[T](self, call: Callable[..., T], *arguments: object) -> T:
         """Call a function. If it finds the database damaged, build that again, and repeat the call."""
         repairs = self._repairs
         try:
             try:
                 return call(*arguments)
-            except (OSError, sqlite3.Error):
+            except OSError, sqlite3.Error:
                 with translate_store_errors():  # Entering it for each row would take as long as the query.
                     raise
         except DatabaseDamagedError as error:
@@ -684,9 +682,9 @@ class CustodyStore:
             try:
                 with translate_store_errors():
                     self._files = StoreFiles(paths, writable=True)
-            except (StoreMismatchError, DatabaseDamagedError):
+            except StoreMismatchError, DatabaseDamagedError:
                 raise
-            except (VaultFullError, VaultUnreachableError):
+            except VaultFullError, VaultUnreachableError:
                 if to_write:
                     raise
                 # Records can still be read from a full or read-only disk, also if the store could not be created there.

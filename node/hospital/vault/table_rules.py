@@ -7,13 +7,10 @@ backup. ``tables.Declaration`` takes one of the classes below as its ``at_merger
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import IntEnum, auto
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from caretrace.protocol.declaring import StateReader
 from node.hospital.vault.data_keys import DataKeyStore
-
-K = TypeVar("K", bound=bytes | str)
-T = TypeVar("T")
 
 
 class Components:
@@ -27,13 +24,13 @@ class Components:
         """Yield all components."""
         return iter(self._components)
 
-    def __call__(self, kind: type[T]) -> T:
+    def __call__[T](self, kind: type[T]) -> T:
         """Return the component of a class."""
         for each in self.all(kind):
             return each
         raise LookupError(f"there is no {kind.__name__}")
 
-    def all(self, kind: type[T]) -> list[T]:
+    def all[T](self, kind: type[T]) -> list[T]:
         """Return the components of a class that only some nodes have."""
         return [each for each in self if isinstance(each, kind)]
 
@@ -74,7 +71,7 @@ class ForgottenPatient(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Key(Generic[K]):
+class Key[K: bytes | str]:
     """What a table's keys are, and how they are found. The store can list only a ``Table`` whose keys are bytes.
 
     Attributes:
@@ -118,14 +115,14 @@ class Stage(IntEnum):
 
 
 @dataclass(frozen=True)
-class Merge(Generic[T]):
+class Merge[T]:
     """At a merger, copy each row. Where both members have one, store ``combine(own, adopted)``."""
 
     combine: Callable[[T, T], T]
     stage: Stage = Stage.CHARTS
 
 
-def prefer_own(own: T, _adopted: T) -> T:
+def prefer_own[T](own: T, _adopted: T) -> T:
     """Keep this member's value."""
     return own
 

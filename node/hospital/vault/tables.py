@@ -9,10 +9,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator
 from dataclasses import KW_ONLY, dataclass
 from functools import cached_property
-from typing import Any, Generic, Literal, cast
+from typing import Any, Literal, cast, override
 
 import msgspec
-from typing import override
 
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
@@ -23,26 +22,24 @@ from node.hospital.vault.table_rules import (
     Erase,
     ForgottenPatient,
     Import,
-    K,
     Keep,
     Key,
     Merge,
     Merger,
     Rebuild,
-    T,
     With,
 )
 
 MARK = b"\x01"
 """The value of a row that says something only by being there."""
-DECLARED: "dict[str, Declaration[Any, Any]]" = {}
+DECLARED: dict[str, Declaration[Any, Any]] = {}
 """The tables of all modules that are loaded, by name. A node loads them all."""
 
 log = logging.getLogger("caretrace.custody")
 
 
 @dataclass(frozen=True, eq=False)
-class Declaration(Generic[K, T]):
+class Declaration[K: bytes | str, T]:
     """A kind of row, or a family of named values. Only the rows that ``vault`` itself writes need no subclass.
 
     Attributes:
@@ -70,11 +67,11 @@ class Declaration(Generic[K, T]):
         DECLARED[self.name] = self
 
 
-class TypedDeclaration(Declaration[K, T], ABC):
+class TypedDeclaration[K: bytes | str, T](Declaration[K, T], ABC):
     """A declaration through which its rows are read and written."""
 
     @abstractmethod
-    def open(self, data_keys: DataKeyStore) -> "StoredValues[K, T]":
+    def open(self, data_keys: DataKeyStore) -> StoredValues[K, T]:
         """Return the table's rows in one store. This reads nothing."""
 
     def encode(self, value: T) -> bytes:
@@ -97,7 +94,7 @@ class TypedDeclaration(Declaration[K, T], ABC):
             raise DataKeyDamagedError(f"a row of the table {self.name.strip()} is malformed: {error}") from None
 
     @cached_property
-    def _decoder(self) -> "msgspec.msgpack.Decoder[T]":
+    def _decoder(self) -> msgspec.msgpack.Decoder[T]:
         return msgspec.msgpack.Decoder(self.value)
 
     def merge(self, rule: Merge[T], merger: Merger) -> None:
@@ -115,14 +112,14 @@ class TypedDeclaration(Declaration[K, T], ABC):
         return ((key, value) for former, key in self.key.adopted(merger) if (value := old.get(former)) is not None)
 
 
-class Table(TypedDeclaration[K, T]):
+class Table[K: bytes | str, T](TypedDeclaration[K, T]):
     """Encrypted rows of one kind, which can be listed. The name has up to 16 small letters.
 
     A key has 1 to 48 bytes, which anyone with the store's files can read. A text key is stored as its keyed digest.
     """
 
     @override
-    def open(self, data_keys: DataKeyStore) -> "StoredTable[K, T]":
+    def open(self, data_keys: DataKeyStore) -> StoredTable[K, T]:
         return StoredTable(self, data_keys, data_keys.rows(self.name))
 
     @override
@@ -133,11 +130,11 @@ class Table(TypedDeclaration[K, T]):
         return cast("Iterable[tuple[K, T]]", self.open(merger.old).items())
 
 
-class PlainTable(Table[bytes, T]):
+class PlainTable[T](Table[bytes, T]):
     """A table without the second layer of encryption: its contents are no secrets, or their owner encrypts them."""
 
     @override
-    def open(self, data_keys: DataKeyStore) -> "StoredTable[bytes, T]":
+    def open(self, data_keys: DataKeyStore) -> StoredTable[bytes, T]:
         return StoredTable(self, data_keys, self.rows(data_keys.store))
 
     def rows(self, store: CustodyStore) -> ErasableRows:
@@ -145,15 +142,15 @@ class PlainTable(Table[bytes, T]):
         return ErasableRows(store, self.name)
 
 
-class ValueFamily(TypedDeclaration[K, T]):
+class ValueFamily[K: bytes | str, T](TypedDeclaration[K, T]):
     """Named values, which cannot be listed. Each is stored under a keyed hash of the family's name and its key."""
 
     @override
-    def open(self, data_keys: DataKeyStore) -> "StoredValues[K, T]":
+    def open(self, data_keys: DataKeyStore) -> StoredValues[K, T]:
         return _StoredFamily(self, data_keys)
 
 
-class StoredValues(ABC, Generic[K, T]):
+class StoredValues[K: bytes | str, T](ABC):
     """The values of one declaration in one store.
 
     Attributes:
@@ -197,7 +194,7 @@ class StoredValues(ABC, Generic[K, T]):
     def _read(self, key: K) -> bytes | None: ...
 
 
-class _StoredFamily(StoredValues[K, T]):
+class _StoredFamily[K: bytes | str, T](StoredValues[K, T]):
     @override
     def put(self, key: K, value: T) -> None:
         self._data_keys.put_value(self._name(key), self._declared.encode(value))
@@ -214,7 +211,7 @@ class _StoredFamily(StoredValues[K, T]):
         return self._declared.name.encode() + (key.encode() if isinstance(key, str) else key)
 
 
-class StoredTable(StoredValues[K, T]):
+class StoredTable[K: bytes | str, T](StoredValues[K, T]):
     """The rows of one table in one store.
 
     Attributes:

@@ -228,16 +228,16 @@ class TombstoneFile:
                     return totals
         return _Totals()
 
-    def add_all(self, other: "TombstoneFile") -> None:
+    def add_all(self, other: TombstoneFile) -> None:
         """Store all tombstones of another file that are missing here."""
         for member in other._select("SELECT DISTINCT member FROM tombstones"):
             self.add(member, other.of(member))
 
-    def try_add_new(self, other: "TombstoneFile") -> bool:
+    def try_add_new(self, other: TombstoneFile) -> bool:
         """Do the same, but read only the buckets that differ. Return False if a file may be damaged."""
         try:
             return all(self._add_differing_buckets(other, member) for member in other._members())
-        except (VaultUnreachableError, TypeError, UnicodeDecodeError):  # Damage can change a value's type, or a text.
+        except VaultUnreachableError, TypeError, UnicodeDecodeError:  # Damage can change a value's type, or a text.
             return False
 
     def _members(self) -> Iterator[str]:
@@ -248,7 +248,7 @@ class TombstoneFile:
                 raise VaultUnreachableError(f"the index of {self._path} is damaged")
             yield (member := found[0])
 
-    def _add_differing_buckets(self, other: "TombstoneFile", member: str) -> bool:
+    def _add_differing_buckets(self, other: TombstoneFile, member: str) -> bool:
         wanted = other.bucket_digests(member)
         buckets = differing_buckets(self.bucket_digests(member), wanted)
         offered = other._ids_in(member, buckets)

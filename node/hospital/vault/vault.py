@@ -12,7 +12,7 @@ from contextlib import suppress
 from hashlib import blake2b
 from threading import Lock
 from types import TracebackType
-from typing import Protocol, Self, TypeVar
+from typing import Protocol, Self
 
 from nacl.utils import random
 
@@ -25,8 +25,6 @@ from node.hospital.vault.errors import (
 from node.hospital.vault.folder import BlobFolder
 from node.hospital.vault.rows import BLOB
 from node.hospital.vault.store import CustodyStore
-
-T = TypeVar("T")
 
 SMALL_BYTES_MAX = 64 << 10
 """A blob up to this stored length is a row."""
@@ -253,7 +251,7 @@ class Vault:
             yield piece
             offset += len(piece)
 
-    def copy_from(self, source: "Vault", blob: bytes, size_bytes: int) -> None:
+    def copy_from(self, source: Vault, blob: bytes, size_bytes: int) -> None:
         """Copy a ciphertext from another vault under the same id, and check each byte.
 
         Raises:
@@ -292,7 +290,7 @@ class Vault:
         except RowDamagedError as error:
             raise BlobDamagedError(f"the ciphertext {blob.hex()} is damaged: {error}") from None
 
-    def _find(self, blob: bytes, of_row: Callable[[bytes], T], of_file: Callable[[str], T]) -> T:
+    def _find[T](self, blob: bytes, of_row: Callable[[bytes], T], of_file: Callable[[str], T]) -> T:
         if (row := self._row(blob)) is None:
             try:
                 return of_file(blob.hex())

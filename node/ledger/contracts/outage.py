@@ -168,7 +168,7 @@ def _require_new_request(statement: Statement, chain_id: bytes, state: StateRead
     try:
         request = request_in(statement, chain_id)
         request.verify_signatures()
-    except (DecodeError, SignatureError):
+    except DecodeError, SignatureError:
         raise ContractError("outage.not_signed", "signing") from None
     if REPORTED.get(state, request.id):
         raise ContractError("outage.already_reported", "request")

@@ -18,7 +18,7 @@ more ``RecordFacts`` and decides again, never less strictly.
 from collections.abc import Container, Iterable, Sequence
 from itertools import pairwise
 from operator import itemgetter
-from typing import Literal, TypeVar
+from typing import Literal
 
 import msgspec
 from msgspec.structs import replace
@@ -28,9 +28,6 @@ from caretrace.protocol.consent import Provision, format_day_number
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.treatment import BY_CLAIM, BY_TREATMENT
 from node.ledger.contracts.entries import ConsentEntry
-
-K = TypeVar("K")
-
 
 # --- Aspects of a record ----------------------------------------------------------------------------------------------
 # Consents have to permit each combination of a record's categories and labels.
@@ -67,7 +64,7 @@ class RecordFacts(msgspec.Struct, frozen=True, gc=False, kw_only=True):
         """The categories that are not incidental."""
         return {*self.categories}.difference(self.incidental)
 
-    def without_uncertain_links(self) -> "RecordFacts":
+    def without_uncertain_links(self) -> RecordFacts:
         """Return the facts with only the wholes and parts that are certain."""
         return replace(self, together=tuple(each for each in self.together if each not in self.doubtful), doubtful=())
 
@@ -127,7 +124,7 @@ class CategoryLabelMask:
         return named & _any(self._of_tag, provision.tags) if provision.tags else named
 
 
-def _any(bits: dict[K, int], names: Iterable[K]) -> int:
+def _any[K](bits: dict[K, int], names: Iterable[K]) -> int:
     found = 0
     for name in names:
         found |= bits.get(name, 0)
@@ -227,7 +224,7 @@ class PolicyRequest(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     genetics_height: int = 0
 
     @classmethod
-    def of_member(cls, member: str, *, action: str, purpose: str, time_s: int) -> "PolicyRequest":
+    def of_member(cls, member: str, *, action: str, purpose: str, time_s: int) -> PolicyRequest:
         """Return the request of a member that acts by itself, still without a record."""
         return cls(
             practitioner=None,
@@ -242,11 +239,11 @@ class PolicyRequest(msgspec.Struct, frozen=True, gc=False, kw_only=True):
             time_s=time_s,
         )
 
-    def of_colleague(self) -> "PolicyRequest":
+    def of_colleague(self) -> PolicyRequest:
         """Return the same request by somebody whom no consent names, with the same hospital and role."""
         return replace(self, practitioner=None, care_teams=(), former_dids=(), former_care_teams=())
 
-    def under_all_dids(self) -> "PolicyRequest":
+    def under_all_dids(self) -> PolicyRequest:
         """Return the same request as if the practitioner's DIDs were one. Only its denials may count."""
         return replace(self, aliases=self.former_dids, care_teams=self.care_teams + self.former_care_teams)
 
@@ -255,11 +252,11 @@ class PolicyRequest(msgspec.Struct, frozen=True, gc=False, kw_only=True):
         """All categories of the record, as far as they are known."""
         return {self.category} if self.aspects is None else {self.category, *self.aspects.categories}
 
-    def with_facts(self, facts: RecordFacts) -> "PolicyRequest":
+    def with_facts(self, facts: RecordFacts) -> PolicyRequest:
         """Return this request for a decision with everything that is known of the record."""
         return replace(self, aspects=CategoryLabelMask(facts, self.category, self.tags))
 
-    def at_holder(self, facts: RecordFacts | None) -> list["PolicyRequest"]:
+    def at_holder(self, facts: RecordFacts | None) -> list[PolicyRequest]:
         """Return the further requests that a record's holder decides. The patient's consents must permit all of them.
 
         The first has all the ``facts`` of the record. The second also counts the purposes above this one,

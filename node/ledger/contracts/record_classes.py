@@ -8,7 +8,7 @@ version has a class too.
 
 from bisect import bisect_right
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -27,8 +27,6 @@ from node.ledger.contracts.record_state import KINDS, VERSIONS, load_versions
 from node.ledger.contracts.signers import DELEGATES
 from node.ledger.contracts.standing_denials import find_standing_denials
 
-T = TypeVar("T")
-
 
 class _Criteria(NamedTuple):
     """What the rules for one reader test, beside categories and labels.
@@ -44,7 +42,7 @@ class _Criteria(NamedTuple):
     counts_reads: bool
 
 
-class AccessDecisionCache(Generic[T]):
+class AccessDecisionCache[T]:
     """Caches one kind of decision about a reader and a patient's records. Use it for one request, and for no study."""
 
     def __init__(self, state: StateReader, reader: bytes, patient: bytes, time_s: int, *, is_holder: bool) -> None:

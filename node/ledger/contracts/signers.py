@@ -280,7 +280,7 @@ class SigningOfficersEntry(StateEntry, frozen=True, kw_only=True):
     next: Officers | None
     next_ms: int
 
-    def at(self, time_ms: int) -> "SigningOfficersEntry":
+    def at(self, time_ms: int) -> SigningOfficersEntry:
         """Return the entry that applies at a time."""
         if self.next is None or time_ms < self.next_ms:
             return self

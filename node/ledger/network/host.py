@@ -29,7 +29,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from hashlib import sha256
-from typing import Any
+from typing import Any, override
 
 import trio
 from libp2p.abc import INetStream
@@ -44,7 +44,6 @@ from libp2p.pubsub.pubsub import Pubsub
 from libp2p.pubsub.rpc_queue import RpcQueue
 from libp2p.tools.anyio_service import background_trio_service
 from libp2p.utils import read_varint_prefixed_bytes_limited
-from typing import override
 
 from caretrace.protocol.signatures import SignerUnavailableError, SigningKey
 from node.ledger.network.channels import MessageChannel, TrafficCounters, encode_message
@@ -317,7 +316,7 @@ class PeerNetwork:
         if self._gossip is not None:
             self._gossip.remove(peer_id)
 
-    def _make_gossip(self) -> "Gossip":
+    def _make_gossip(self) -> Gossip:
         report = GossipCallbacks(self._member_name, self._on_fault, self._crash)
         return Gossip(self._transport.host, self._topics, self._limits, self.traffic, report)
 

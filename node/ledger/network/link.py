@@ -66,7 +66,7 @@ class LinkContext:
     limits: NetworkLimits
     traffic: TrafficCounters
     dialler: Dialler
-    dial_relayed: Callable[["PeerLink"], Awaitable[Muxer | None]]
+    dial_relayed: Callable[[PeerLink], Awaitable[Muxer | None]]
     on_connected: Callable[[str], None]
     """The channels are open: messages sent from now on arrive, unless the connection ends."""
     join_gossip: Callable[[ID], Awaitable[bool]]

@@ -19,10 +19,10 @@ from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 from hashlib import sha256
+from typing import override
 
 import trio
 from libp2p.peer.id import ID
-from typing import override
 
 from node.ledger.network.link import PeerLink
 from node.ledger.network.peers import NetworkLimits

@@ -9,6 +9,7 @@ of every connect. Only TCP is offered, because QUIC costs 25 times the processor
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from typing import override
 
 import libp2p
 import libp2p.utils.connection_shutdown
@@ -42,7 +43,6 @@ from libp2p.tools.anyio_service import background_trio_service
 from libp2p.transport.upgrader import TransportUpgrader
 from libp2p.utils import encode_delim
 from multiaddr import Multiaddr
-from typing import override
 
 from caretrace.answers.status import REFUSED, WRONG_IDENTITY
 from caretrace.protocol.signatures import SignerUnavailableError, SigningKey, public_key_of, sign

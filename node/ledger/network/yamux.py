@@ -16,7 +16,7 @@ It speaks the same protocol as the library's multiplexer, which has these defect
 import struct
 from collections.abc import Awaitable, Callable
 from types import TracebackType
-from typing import Self
+from typing import Self, override
 
 import trio
 from libp2p.abc import IMuxedConn, IMuxedStream, ISecureConn
@@ -31,7 +31,6 @@ from libp2p.stream_muxer.exceptions import (
 )
 from multiaddr import Multiaddr
 from noise.exceptions import NoiseInvalidMessage  # type: ignore[import-untyped]  # It ships no types.
-from typing import override
 
 from node.ledger.network.tcp import TcpStream
 
@@ -66,7 +65,7 @@ class MuxerFaultError(Exception):
 class MuxerStream(IMuxedStream):
     """One stream in both directions; each direction ends separately, and a reset ends both."""
 
-    def __init__(self, muxer: "Muxer", stream_id: int) -> None:
+    def __init__(self, muxer: Muxer, stream_id: int) -> None:
         """Create a stream; only its muxer does this."""
         self.muxed_conn: Muxer = muxer
         self.stream_id = stream_id

@@ -165,7 +165,7 @@ class BlockRetention:
             await request_block(self._network, peer, height, self._ledger.epochs, REQUEST_TIMEOUT_S)
         except PeerRequestRefusedError as refusal:
             return None if str(refusal) in BUSY_REFUSALS else False
-        except (DecodeError, HistoryMismatchError):
+        except DecodeError, HistoryMismatchError:
             return False
         except PeerRequestError:
             return None
@@ -213,7 +213,7 @@ class BlockRetention:
     async def _why_no_keeper(self, peer: str, height: int) -> str:
         try:
             days = HISTORY_DAYS.decode(await self._network.request(peer, RETENTION_SERVICE, b"", REQUEST_TIMEOUT_S))
-        except (PeerRequestError, DecodeError):
+        except PeerRequestError, DecodeError:
             return "does not answer"
         if days:
             return f"has history_days = {days}"

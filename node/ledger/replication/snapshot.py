@@ -29,7 +29,6 @@ from contextlib import closing
 from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
-from typing import TypeVar
 
 import trio
 
@@ -67,7 +66,6 @@ from storage.snapshot import (
     verify_manifest,
 )
 
-T = TypeVar("T")
 log = logging.getLogger("caretrace.snapshot")
 
 
@@ -214,11 +212,11 @@ class SnapshotServer:
         held.used_at = trio.current_time()
         return held.snapshot
 
-    async def _read_in_thread(self, read: Callable[[], T]) -> T:
+    async def _read_in_thread[T](self, read: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(read, limiter=self._turn)
 
 
-def _decoded(form: Form[T], payload: bytes) -> T:
+def _decoded[T](form: Form[T], payload: bytes) -> T:
     try:
         return form.decode(payload)
     except DecodeError as error:

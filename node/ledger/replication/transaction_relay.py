@@ -15,7 +15,6 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import takewhile
-from typing import TypeVar
 
 import msgspec
 import trio
@@ -46,7 +45,6 @@ from storage.accepted_log import PendingTransactionLog
 from storage.database import TooManyFilesError
 
 log = logging.getLogger("caretrace.replication")
-T = TypeVar("T")
 
 
 # ``OVERDUE_CHANNEL`` is for all that must not wait behind ordinary transactions: urgent ones, emergencies, reads that
@@ -183,7 +181,7 @@ class TransactionRelay:
             return self._mempool.is_pressing(
                 decode_includable_transaction(envelope, self._chain.genesis.chain_id, self._now_ms() // 1000)
             )
-        except (AdmissionError, DecodeError, SignatureError):
+        except AdmissionError, DecodeError, SignatureError:
             return False  # Its sender learns why when the batch is taken.
 
     def _pass_on(self, transactions: Sequence[Transaction]) -> None:
@@ -283,7 +281,7 @@ class TransactionRelay:
         verified = self._each(self._verified, self._each(partial(self._decoded, now_ms), envelopes))
         return self._each(partial(self._added, now_ms, is_from_client=is_from_client), verified)
 
-    def _each(
+    def _each[T](
         self, step: Callable[[T], Transaction | TransactionRejection], inputs: Iterable[T | TransactionRejection]
     ) -> list[Transaction | TransactionRejection]:
         """Do a step of the admission for all inputs that no earlier step has rejected."""

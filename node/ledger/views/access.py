@@ -167,7 +167,7 @@ class AccessHistory:
     # The states beside those of a permit: "denied" is any refusal, "added-again" a record that is back after its
     # erasure, "done" one of the actions in ``also``, "opened" a break-glass access, and "agreed" a second hospital's
     # agreement to one. A review has its verdict.
-    def _result(self, entry: TrailLine) -> "_Result":
+    def _result(self, entry: TrailLine) -> _Result:
         if entry.outcome != "ok":
             return _Result("denied")
         if entry.repeats:
@@ -182,7 +182,7 @@ class AccessHistory:
             return _Result(entry.verdict)
         return _Result("received" if entry.received else "served") if entry.served else self._unserved(entry)
 
-    def _unserved(self, entry: TrailLine) -> "_Result":
+    def _unserved(self, entry: TrailLine) -> _Result:
         access = ACCESSES.get(self._state, IdKind.ACCESS.parse(entry.access)) if entry.access else None
         assert access is not None, "the state has every permit"
         return _result_of(self._state, access, self._time_ms, self._unreachable)
@@ -535,21 +535,21 @@ class PractitionerChartRights:
             if not is_researcher_treating(replace(self._asked, purpose=purpose)) or names_reader(grant, self._asked)
         }
 
-    def by_consent(self, *, with_emergencies: bool, since_ms: int = 0) -> "PractitionerChartRights":
+    def by_consent(self, *, with_emergencies: bool, since_ms: int = 0) -> PractitionerChartRights:
         """Return what is left without a declared treatment and older grants, and perhaps without emergencies."""
         rest = self._with_grants(lambda name, grant: name != BY_TREATMENT and since_ms <= grant.time_ms)
         rest._emergencies = self._emergencies if with_emergencies else []
         return rest
 
-    def without_grants_of(self, delegate: bytes) -> "PractitionerChartRights":
+    def without_grants_of(self, delegate: bytes) -> PractitionerChartRights:
         """Return what is left without the grants that a delegate has signed."""
         return self._with_grants(lambda _, grant: grant.delegate != delegate)
 
-    def without_grants(self, consents: Collection[bytes]) -> "PractitionerChartRights":
+    def without_grants(self, consents: Collection[bytes]) -> PractitionerChartRights:
         """Return what is left without the grants of these ids."""
         return self._with_grants(lambda name, _: name not in consents) if consents else self
 
-    def _with_grants(self, is_kept: Callable[[bytes, ConsentEntry], bool]) -> "PractitionerChartRights":
+    def _with_grants(self, is_kept: Callable[[bytes, ConsentEntry], bool]) -> PractitionerChartRights:
         rest = copy(self)
         rest._consents = [(name, each) for name, each in self._consents if each.is_exclusion or is_kept(name, each)]
         kept = {each.provision for _, each in rest._consents}

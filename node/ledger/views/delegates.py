@@ -5,9 +5,9 @@ a rule that could name the topic.
 """
 
 from dataclasses import dataclass
+from typing import override
 
 from msgspec.structs import replace
-from typing import override
 
 from caretrace.protocol.block import Event, Outcome, single_outcomes
 from caretrace.protocol.consent import ALWAYS, ConsentGranted, ExclusionSet, Provision

@@ -21,7 +21,7 @@ from contextlib import suppress
 from functools import partial
 from heapq import merge
 from itertools import groupby
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import trio
 from msgspec.msgpack import Decoder
@@ -86,8 +86,6 @@ _TIME_BYTES = 8
 _ResearchChange = (
     ResearchRuleSet | ResearchRuleSealed | ResearchRuleEnded | StudyWithdrawn | WithdrawalSealed | PatientMoved
 )
-
-T = TypeVar("T")
 
 
 class _Position(NamedTuple):
@@ -309,7 +307,7 @@ class LedgerIndex:
     ) -> list[bytes] | None:
         return self._read_current(partial(self._store.read_keys, prefix, start, sys.maxsize), needs_blocks_from)
 
-    def _read_current(self, read: Callable[[], T], needs_blocks_from: int = sys.maxsize) -> T | None:
+    def _read_current[T](self, read: Callable[[], T], needs_blocks_from: int = sys.maxsize) -> T | None:
         """Call ``read`` once the newest block is indexed; None if that would take long."""
         height = self._ledger.head.height
 
@@ -324,13 +322,13 @@ class LedgerIndex:
 
         return self._attempt(find)
 
-    def _attempt(self, use: Callable[[], T], wait_s: float = THREAD_WAIT_S) -> T | None:
+    def _attempt[T](self, use: Callable[[], T], wait_s: float = THREAD_WAIT_S) -> T | None:
         """Use the store alone; None if it is busy or fails. ``update`` meets lasting failures too, and reports them."""
         if not self._store.lock.acquire(timeout=wait_s):
             return None
         try:
             return use()
-        except (IndexDamagedError, IndexUnavailableError, DiskFullError, DiskFailedError, HistoryIncompleteError):
+        except IndexDamagedError, IndexUnavailableError, DiskFullError, DiskFailedError, HistoryIncompleteError:
             return None
         finally:
             self._store.lock.release()

@@ -18,7 +18,6 @@ import sys
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
-from typing import TypeVar
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -345,7 +344,6 @@ def _proposed(state: StateReader, hospitals: set[str], time_s: int) -> Iterator[
 # Attack: with a consent for everybody at a hospital, each practitioner there could list patients whom they never met.
 # So the list has only patients who named the practitioner, and those whose records the practitioner requested.
 
-P = TypeVar("P", PractitionersPatient, RepresentedPatient)
 
 RECENT_MAX = 20
 RECENT_MS = 30 * 24 * 3600 * 1000
@@ -362,7 +360,7 @@ _DEALINGS = (
 )
 
 
-def page_of_patients(
+def page_of_patients[P: (PractitionersPatient, RepresentedPatient)](
     patients: Sequence[bytes], after: bytes, limit: int, show: Callable[[bytes], P | None]
 ) -> tuple[list[P], str | None]:
     """Return the patients after ``after`` for whom ``show`` returns something, in the given order, and ``next``."""

@@ -5,7 +5,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterator
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Any, Protocol, TypeVar, overload
+from typing import Any, Protocol, overload
 
 import msgspec
 from msgspec import UNSET
@@ -139,19 +139,17 @@ PAGE_LENGTH_MAX = 100
 NumberedTables = tuple[Table[int, int, bytes], Table[bytes, None, bytes, int]]
 # A page looks at no more entries than this. So it may be short, or empty, and still have a next one.
 PLACES_READ_MAX = 1000
-T = TypeVar("T", Practitioner, RecordEntry, ConsentEntry, EquivocationEvidenceEntry, ProposalEntry)
 
 
 class _WithStatus(Protocol):
     status: str
 
 
-S = TypeVar("S", bound=_WithStatus)
 EntryFilter = Callable[[bytes], bool] | None
 """Tells by its id whether a list shows an entry. None shows all."""
 
 
-def walk_linked_list(
+def walk_linked_list[T: (Practitioner, RecordEntry, ConsentEntry, EquivocationEvidenceEntry, ProposalEntry)](
     newest: bytes | None,
     load: Callable[[bytes], T | None],
     limit: int = sys.maxsize,
@@ -210,7 +208,7 @@ def load_numbered_list(
     return tuple(lengths), sum(lengths.values()), load
 
 
-def numbered_page(
+def numbered_page[S: _WithStatus](
     state: StateReader,
     subject: bytes,
     tables: NumberedTables,

@@ -3,10 +3,10 @@
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from hashlib import sha256
+from typing import override
 
 from starlette.requests import Request
 from starlette.types import ASGIApp, Receive, Scope, Send
-from typing import override
 
 from caretrace.keys.did import encode_did
 from caretrace.operations.record import LIST_RECORDS

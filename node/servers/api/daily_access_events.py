@@ -189,6 +189,6 @@ class ResponseLogger:
                 return None
             message = asker_signing_bytes(context.custodian.chain_id, context.member, did, int(until))
             verify_signature(person.signing_key, message, bytes.fromhex(signature))
-        except (ValueError, DidError, SignatureError):
+        except ValueError, DidError, SignatureError:
             return None
         return parse_did(did)

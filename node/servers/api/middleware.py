@@ -91,7 +91,7 @@ class AccessControlMiddleware:
         app: ASGIApp,
         authenticator: Authenticator,
         errors: ErrorHandlers | None = None,
-        metrics: "Metrics | None" = None,
+        metrics: Metrics | None = None,
     ) -> None:
         """Guard ``app``. ``errors`` handle what the authenticator raises, besides ``ProblemError``."""
         self._app = app

@@ -7,13 +7,12 @@ from collections.abc import Callable, Iterator, Mapping
 from http import HTTPStatus
 from inspect import unwrap
 from types import UnionType
-from typing import Annotated, Any, Literal, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Literal, Union, get_args, get_origin, get_type_hints, override
 
 import msgspec
 from fastapi import FastAPI
 from fastapi.routing import APIRoute
 from starlette.responses import Response
-from typing import override
 
 from caretrace.answers.problem import Problem
 from caretrace.operations.operation import IDEMPOTENCY_HEADER

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from hashlib import sha256
-from typing import Annotated, Any, Generic, Literal, TypeVar
+from typing import Annotated, Any, Literal, override
 
 import msgspec
 import trio
@@ -20,7 +20,6 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
-from typing import override
 
 from caretrace.answers.problem import Problem
 from caretrace.keys.did import DidError, parse_did
@@ -34,7 +33,6 @@ from node.hospital.vault.errors import NoSecondPlaceError, VaultError, VaultFull
 from node.ledger.views.rendering import LIST_LENGTH_MAX, PAGE_LENGTH_MAX
 from storage.database import DatabaseCorruptError, DatabaseError, DiskFailedError, DiskFullError
 
-T = TypeVar("T")
 log = logging.getLogger("caretrace.http")
 
 JSON_TYPE = "application/json"
@@ -230,7 +228,7 @@ def parse_did_param(text: str, field: str) -> bytes:
         raise ProblemError(400, error.code, str(error), field=field) from None
 
 
-def decode_json(body: bytes, body_type: type[T]) -> T:
+def decode_json[T](body: bytes, body_type: type[T]) -> T:
     """Decode JSON as the type ``body_type``.
 
     Raises:
@@ -250,7 +248,7 @@ def _is_required(struct: Any, name: str) -> bool:
     return any(each.name == name and each.required for each in msgspec.structs.fields(struct))
 
 
-async def read_body(request: Request, body_type: type[T]) -> T:
+async def read_body[T](request: Request, body_type: type[T]) -> T:
     """Read a request's JSON object as the type ``body_type``; a missing body is an empty object."""
     return decode_json(await request.body() or b"{}", body_type)
 
@@ -308,13 +306,13 @@ RecordUploads = Annotated[list[RecordUpload], msgspec.Meta(min_length=1, max_len
 # ``JsonResponse`` with one, or ``Annotated[Response, ResponseSpec(...)]``.
 
 
-class JsonResponse(Response, Generic[T]):
+class JsonResponse[T](Response):
     """A JSON response, for a route that chooses its status or sets headers. Other routes return the struct itself."""
 
     media_type = JSON_TYPE
 
 
-def json_response(value: T, status: int = 200) -> JsonResponse[T]:
+def json_response[T](value: T, status: int = 200) -> JsonResponse[T]:
     """Return a JSON response."""
     return JsonResponse(msgspec.json.encode(value), status)
 
@@ -352,7 +350,7 @@ Refusal = Annotated[Response, "a problem with headers of its own"]
 """In a return annotation: the route returns an error instead of raising it."""
 
 
-def require_found(value: T | None, what: str, code: str) -> T:
+def require_found[T](value: T | None, what: str, code: str) -> T:
     """Return ``value``, or refuse with 404 if there is none."""
     if value is None:
         raise not_found_error(what, code)
@@ -368,7 +366,7 @@ BeforeNumber = Annotated[int, Query(ge=1, le=1 << 63, description="`next` from t
 ShortLimit = Annotated[int, Query(ge=1, le=PAGE_LENGTH_MAX, description="how many at most")]
 
 
-def next_page_cursor(found: Sequence[T], limit: int, cursor_of: Callable[[T], str]) -> str | None:
+def next_page_cursor[T](found: Sequence[T], limit: int, cursor_of: Callable[[T], str]) -> str | None:
     """Return ``next`` of a page. ``found`` has one entry more than ``limit`` if there is another page."""
     return cursor_of(found[limit - 1]) if len(found) > limit else None
 

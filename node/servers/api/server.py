@@ -29,7 +29,7 @@ from contextlib import ExitStack, suppress
 from functools import partial
 from operator import itemgetter
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, override
 
 import trio
 from hypercorn.app_wrappers import ASGIWrapper
@@ -39,7 +39,6 @@ from hypercorn.trio.tcp_server import TCPServer
 from hypercorn.trio.worker_context import WorkerContext
 from hypercorn.typing import ConnectionState
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
-from typing import override
 
 from caretrace.keys.server_certificate import ServerCertificate
 from caretrace.unix_sockets import socket_address
@@ -209,7 +208,7 @@ async def serve(
     connections_max: int,
     read_timeout_s: int | None = None,
     certificate: ServerCertificate | None = None,
-    task_status: "TaskStatus[None]" = trio.TASK_STATUS_IGNORED,
+    task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Answer requests until ``stop`` is set; running requests then have two seconds to finish.
 
@@ -335,7 +334,7 @@ class RequestLimitMiddleware:
 class _Exchange:
     """One request and its response. It discards the rest of the body if the response does not need it."""
 
-    def __init__(self, scope: Scope, receive: Receive, send: Send, answered: Callable[["_Exchange"], None]) -> None:
+    def __init__(self, scope: Scope, receive: Receive, send: Send, answered: Callable[[_Exchange], None]) -> None:
         self._answered = answered
         self._receive = receive
         self._send = send

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import NamedTuple
+from typing import NamedTuple, override
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from http_message_signatures import (
@@ -23,7 +23,6 @@ from http_message_signatures import (
 from starlette.datastructures import Headers
 from starlette.responses import Response
 from starlette.types import Scope
-from typing import override
 
 from caretrace.keys.did import parse_did
 from caretrace.protocol.declaring import StateReader

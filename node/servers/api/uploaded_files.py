@@ -46,6 +46,6 @@ def _stated_name(disposition: str) -> str:
     try:
         # The parser puts the encoded form last.
         return collapse_rfc2231_value(dict(message.get_params([], "content-disposition")).get("filename", ""))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         hint = 'Content-Disposition: attachment; filename="scan.pdf"'
         raise ProblemError(400, "request.invalid", "the file name is malformed", hint=hint) from None

@@ -49,7 +49,7 @@ def is_audit_event_bundle(body: bytes, media_type: str) -> bool:
         return True
     try:
         entries = msgspec.json.decode(decode_stored(body), type=_Bundle).entry
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False  # The handler of other Bundles names the flaw.
     return {each.resource.resource_type for each in entries} == {"AuditEvent"}
 

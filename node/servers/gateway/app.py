@@ -27,14 +27,13 @@ from contextlib import asynccontextmanager, closing, nullcontext
 from functools import partial
 from importlib.metadata import version
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 from urllib.parse import urlsplit
 
 import trio
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import Message, Receive, Scope, Send
-from typing import override
 
 from node.formats.fhir.elements import URI_SYSTEM
 from node.hospital.member.batching import RequestBatcher

@@ -2,10 +2,9 @@
 
 import re
 from collections.abc import Mapping, Sequence
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal, NamedTuple, override
 
 from starlette.responses import Response
-from typing import override
 
 from caretrace.protocol.record import REGISTERED_MAX
 from node.formats.analysis.classification import PEOPLE_AND_PLACES

@@ -19,7 +19,6 @@ from collections.abc import Awaitable, Callable, Hashable, Iterator, Mapping, Se
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Generic, TypeVar
 
 import trio
 from msgspec.structs import replace
@@ -40,14 +39,12 @@ ARRIVAL_S = 0.1
 """The longest wait for another request of the token, whose client may be slow to send its body."""
 _NODE_IS_DOWN = ("node.not_reachable", "node.timeout")
 
-Asked = TypeVar("Asked", bound=Hashable)
-Found = TypeVar("Found")
 ListJointly = Callable[[JointCandidateRequest], Awaitable[JointCandidates]]
 Read = Callable[[ReadingRequest], Awaitable[Readings]]
 
 
 @dataclass(slots=True)
-class _Batch(Generic[Asked, Found]):
+class _Batch[Asked: Hashable, Found]:
     """What some searches ask in one request, and its outcome."""
 
     asked: list[Asked] = field(default_factory=list)
@@ -56,7 +53,7 @@ class _Batch(Generic[Asked, Found]):
     outcome: Mapping[Asked, Found] | ProblemError = field(default_factory=dict)
 
 
-class _SharedStep(Generic[Asked, Found]):
+class _SharedStep[Asked: Hashable, Found]:
     """Waits until each ``expected`` search has asked or left. Then those with the same key share a request."""
 
     def __init__(self, wait_s: float = math.inf) -> None:

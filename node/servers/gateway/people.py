@@ -25,7 +25,7 @@ import re
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from hashlib import sha256
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote, unquote
 
 import msgspec
@@ -61,7 +61,6 @@ from node.servers.gateway.requests import (
     write_json,
 )
 
-T = TypeVar("T")
 _REMEMBERED_MAX = 4096
 _NUMBERS = "/v1/patient-numbers"
 _NUMBERS_MAX = 64
@@ -88,7 +87,7 @@ class LocalPatient(msgspec.Struct, frozen=True, kw_only=True):
     is_matched: bool = False
     merged: tuple[MergedPatient, ...] = ()
 
-    def named(self, mrns: Sequence[str]) -> "LocalPatient":
+    def named(self, mrns: Sequence[str]) -> LocalPatient:
         """Return a copy whose ``named_by`` has those of these MRNs that are the patient's."""
         own = [each for each in mrns if each in self.numbers and not is_resource_id(each)]
         return msgspec.structs.replace(self, named_by=tuple(own[:_NUMBERS_MAX]))
@@ -156,7 +155,7 @@ class PatientReferenceCache:
     def __init__(self) -> None:
         self._patients = BoundedCache[bytes, LocalPatient](_REMEMBERED_MAX)
 
-    async def call_with_patient(
+    async def call_with_patient[T](
         self, request: FhirRequest, reference: Any, store: Callable[[LocalPatient], Awaitable[T]]
     ) -> T:
         """Call ``store`` with the patient of a Reference. If it refuses an outdated one, call it with the right one."""

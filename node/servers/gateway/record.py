@@ -33,13 +33,12 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
 from http import HTTPStatus
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal, NamedTuple, override
 from urllib.parse import parse_qsl
 
 import msgspec
 import trio
 from starlette.responses import Response
-from typing import override
 
 from caretrace.protocol.record import REGISTERED_MAX
 from node.formats.analysis.bundles import (
@@ -280,7 +279,7 @@ class _Facts(msgspec.Struct):
 class RefusedResourceError(ProblemError):
     """The node refuses one resource of a request. The response lists the records that it may belong to."""
 
-    def __init__(self, problem: ProblemError, draft: "PreparedResource", candidates: Sequence[str]) -> None:
+    def __init__(self, problem: ProblemError, draft: PreparedResource, candidates: Sequence[str]) -> None:
         """Repeat the node's refusal in FHIR's terms."""
         hint = _HOW_TO_ANSWER.format(kind=draft.kind) if problem.code == UNCLEAR else hint_for_code(problem.code)
         hint = "" if problem.code == "record.erased" else hint

@@ -24,13 +24,12 @@ from datetime import datetime
 from decimal import Decimal
 from email.utils import format_datetime
 from hashlib import sha256
-from typing import Any, NoReturn, TypeVar, TypeVarTuple
+from typing import Any, NoReturn, override
 from urllib.parse import parse_qsl, unquote, urlencode
 
 import msgspec
 import trio
 from starlette.responses import Response
-from typing import override
 
 from caretrace.keys.did import is_did
 from caretrace.protocol.ids import DIGIT, IdKind
@@ -63,9 +62,6 @@ from node.servers.gateway.capabilities import (
 from node.servers.gateway.joint_searches import JointSearch
 from node.servers.gateway.large_records import LargeRecordSpool
 from node.servers.gateway.token_socket import NodeResponse, Sink, TokenSocketClient, response_to_problem
-
-T = TypeVar("T")
-
 
 # --- Resources in JSON ------------------------------------------------------------------------------------------------
 # Numbers keep their digits: 7.10 stays 7.10.
@@ -631,7 +627,7 @@ class FhirRequest:
         # The digits 8 and a are the version and the variant of a custom UUID (RFC 9562).
         return f"{text[:8]}-{text[8:12]}-8{text[13:16]}-a{text[17:20]}-{text[20:32]}"
 
-    async def get(self, path: str, form: type[T], **query: object) -> T:
+    async def get[T](self, path: str, form: type[T], **query: object) -> T:
         """Send a GET request to the node with the caller's token.
 
         Raises:
@@ -639,7 +635,7 @@ class FhirRequest:
         """
         return await self.node.request_json(self.token, "GET", path, form, query)
 
-    async def post(self, path: str, form: type[T], body: Any = None, **query: object) -> T:
+    async def post[T](self, path: str, form: type[T], body: Any = None, **query: object) -> T:
         """Send a POST request to the node with the caller's token.
 
         Raises:
@@ -661,10 +657,11 @@ class FhirRequest:
 
 INLINE_BYTES_MAX = 64 * 1024
 """Up to this size, data is decrypted or parsed faster than a thread starts."""
-Arguments = TypeVarTuple("Arguments")
 
 
-async def in_thread_if_large(data: bytes, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+async def in_thread_if_large[*Arguments, T](
+    data: bytes, function: Callable[[*Arguments], T], *arguments: *Arguments
+) -> T:
     """Process data in a thread, or directly if it is small."""
     if len(data) <= INLINE_BYTES_MAX:
         return function(*arguments)

@@ -147,7 +147,7 @@ class SearchPage:
 
 async def find_search_page(
     request: FhirRequest,
-    make_scan: Callable[[FhirRequest, LocalPatient, dict[str, str]], "ChartSearchScan"],
+    make_scan: Callable[[FhirRequest, LocalPatient, dict[str, str]], ChartSearchScan],
     *,
     is_unpaged: bool = False,
     patient: LocalPatient | None = None,

@@ -26,6 +26,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from hashlib import sha256
+from typing import override
 from urllib.parse import urlencode, urlsplit
 
 import msgspec
@@ -34,7 +35,6 @@ from starlette.background import BackgroundTask
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, RedirectResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
-from typing import override
 
 from caretrace.operations.operation import IDEMPOTENCY_HEADER
 from caretrace.protocol.versions import PROTOCOL_HEADER

@@ -22,7 +22,7 @@ import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from urllib.parse import urlencode
 
 import h11
@@ -34,9 +34,6 @@ from caretrace.protocol.versions import OWN_VERSION, PROTOCOL_HEADER
 from caretrace.unix_sockets import socket_address
 from node.formats.fhir.elements import FIELD
 from node.servers.api.responses import RETRY_AFTER_S, ProblemError
-
-T = TypeVar("T")
-
 
 # --- One request ------------------------------------------------------------------------------------------------------
 # It waits while data flows, and gives up early if the node hangs.
@@ -151,7 +148,7 @@ class _Connection:
             elif isinstance(event, h11.EndOfMessage):
                 return NodeResponse(status, headers, b"".join(pieces))
 
-    async def _patiently(self, act: Callable[[Any], Awaitable[T]], argument: object) -> T:
+    async def _patiently[T](self, act: Callable[[Any], Awaitable[T]], argument: object) -> T:
         """Give up if the node hangs. A node that is busy, such as with a large record, gets more time."""
         began = trio.current_time()
         while True:
@@ -233,7 +230,7 @@ def response_to_problem(response: NodeResponse) -> ProblemError:
         for issue in problem.issue:
             field = "".join(issue.expression).removeprefix(FIELD)
             problem = _Problem(issue.details.coding[0].code, issue.diagnostics, field=field)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, IndexError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError, IndexError:
         problem = _Problem()
     wait = response.headers.get("retry-after", "")
     retry_after_s = int(wait) if wait.isascii() and wait.isdecimal() else None
@@ -322,7 +319,7 @@ class TokenSocketClient:
                     return response
                 await trio.sleep(wait_s)
 
-    async def request_json(
+    async def request_json[T](
         self, token: str, method: str, path: str, response_type: type[T], query: Query | None = None, body: Any = None
     ) -> T:
         """Send JSON, and decode the response as ``response_type``.
@@ -358,7 +355,7 @@ class TokenSocketClient:
                 del self._turns[token, concurrency]
 
 
-def decode_response(response: NodeResponse, response_type: type[T]) -> T:
+def decode_response[T](response: NodeResponse, response_type: type[T]) -> T:
     """Decode a response in JSON.
 
     Raises:

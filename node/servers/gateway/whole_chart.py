@@ -23,11 +23,11 @@ So a second search reads the newest 50 laboratory results, and the summary has b
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from typing import override
 
 import msgspec
 import trio
 from starlette.responses import Response
-from typing import override
 
 from node.formats.analysis.classification import is_entered_in_error
 from node.formats.analysis.identity_keys import title_of

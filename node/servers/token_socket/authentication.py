@@ -18,9 +18,9 @@ In the cases 2 to 5, all routes but the socket's own show only what concerns thi
 from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial
+from typing import override
 
 from fastapi import Request
-from typing import override
 
 from node.hospital.access_log.ingest import sanitise_text
 from node.hospital.access_log.officer import PrivacyOfficerIdentity

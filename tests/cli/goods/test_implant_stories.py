@@ -41,7 +41,7 @@ class Row:
     patient: Actor | None
     status: str = "implanted"
     id: str = ""
-    moved_to: "Row | None" = None
+    moved_to: Row | None = None
 
 
 class Day:

@@ -29,7 +29,7 @@ def frozen(network: RunningNetwork, *names: str) -> Iterator[None]:
             network.signal(name, signal.SIGCONT)
 
 
-def interrupted(process: "subprocess.Popen[str]", number: signal.Signals = signal.SIGINT) -> tuple[str, str]:
+def interrupted(process: subprocess.Popen[str], number: signal.Signals = signal.SIGINT) -> tuple[str, str]:
     """Press Ctrl-C once, as a terminal would, or end the command otherwise; returns what it printed."""
     process.send_signal(number)
     out, words = process.communicate(timeout=COMMAND_TIMEOUT_S)
@@ -39,7 +39,7 @@ def interrupted(process: "subprocess.Popen[str]", number: signal.Signals = signa
     return out, words
 
 
-def waits_for_a_node(process: "subprocess.Popen[str]") -> bool:
+def waits_for_a_node(process: subprocess.Popen[str]) -> bool:
     """Whether a command has opened a socket; the only one that it opens is to its node."""
     assert process.poll() is None, process.communicate()
     return any(map(is_socket, Path(f"/proc/{process.pid}/fd").iterdir()))

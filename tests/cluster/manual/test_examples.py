@@ -151,5 +151,5 @@ def test_the_fixture_gives_each_test_a_wallet_and_leaves_nothing_behind(project:
 def is_running(pid: str) -> bool:
     try:
         return bool(Path(f"/proc/{pid}/cmdline").read_bytes())
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False

@@ -43,7 +43,7 @@ class Machines:
     programs: Path
     port: int
     answers: list[str] = field(default_factory=list)
-    nodes: "list[subprocess.Popen[bytes]]" = field(default_factory=list)
+    nodes: list[subprocess.Popen[bytes]] = field(default_factory=list)
 
     def type_in(self, command: str) -> None:
         typed_by = TYPED_BY.search(command)

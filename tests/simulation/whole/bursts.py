@@ -6,7 +6,6 @@
 import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
 
 import trio
 
@@ -32,8 +31,6 @@ PATIENCE_S = 120.0
 REVOCATION_S_MAX = 2.0
 READ_S_MAX = 4.0
 _GRANT = Grant(Provision(effect="permit", actions=("read",), purposes=("TREAT",), members=("v00",)), None)
-
-T = TypeVar("T")
 
 
 class Burst:
@@ -119,7 +116,7 @@ async def seconds_of(work: Awaitable[object]) -> float:
     return trio.current_time() - began_s
 
 
-def play(
+def play[T](
     story: Callable[[Burst], Awaitable[T]], hardware: Mapping[str, Hardware], engine: EngineName = "pbft", seed: int = 0
 ) -> T:
     """Play a story on four validators, of which ``v02`` is the patient's hospital."""

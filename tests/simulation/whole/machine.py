@@ -60,7 +60,7 @@ class Machine:
     unsynced_calls: bytes = b""
     _synced_sizes: dict[Path, int] = field(default_factory=dict)
     _pages: list[_Page] = field(default_factory=list)
-    _databases: list["WatchedLevelDb"] = field(default_factory=list)
+    _databases: list[WatchedLevelDb] = field(default_factory=list)
     _to_cut: list[tuple[Path, int]] = field(default_factory=list)
 
     def turn_on(self) -> None:
@@ -123,7 +123,7 @@ class Machine:
             if self.random.random() < 0.5:
                 os.pwrite(page.file, page.before[at : at + SECTOR_BYTES], page.offset + at)
 
-    def _cut_log(self, database: "WatchedLevelDb") -> None:
+    def _cut_log(self, database: WatchedLevelDb) -> None:
         path = database.log_path
         synced = database.synced_bytes
         size = path.stat().st_size if path.exists() else 0
@@ -186,7 +186,7 @@ class Machine:
 
     # ----------------------------------------------------------------------------------------------------- LevelDB
 
-    def open_database(self, make: Callable[..., Any], path: str, options: dict[str, Any]) -> "WatchedLevelDb":
+    def open_database(self, make: Callable[..., Any], path: str, options: dict[str, Any]) -> WatchedLevelDb:
         """Open a LevelDB on this disk."""
         self.act("blocks")
         self._refuse_database()
@@ -194,11 +194,11 @@ class Machine:
         self._databases.append(database)
         return database
 
-    def close_database(self, database: "WatchedLevelDb") -> None:
+    def close_database(self, database: WatchedLevelDb) -> None:
         """It is closed in good order, or its machine is off."""
         self._databases = [each for each in self._databases if each is not database]
 
-    def write_batch(self, database: "WatchedLevelDb", operations: list[tuple[Any, ...]], *, sync: bool) -> None:
+    def write_batch(self, database: WatchedLevelDb, operations: list[tuple[Any, ...]], *, sync: bool) -> None:
         """Apply a batch: first it is in the log, then, if so wanted, on the disk."""
         self.act("blocks")
         if self.fault and self.random.random() < 0.5:
@@ -232,7 +232,7 @@ class WatchedLevelDb:
         """All that was written until now is on the disk."""
         self.synced_bytes = self.log_path.stat().st_size
 
-    def write_batch(self, *, sync: bool = False) -> "_Batch":
+    def write_batch(self, *, sync: bool = False) -> _Batch:
         return _Batch(self, sync=sync)
 
     def apply(self, operations: list[tuple[Any, ...]], *, sync: bool) -> None:

@@ -6,7 +6,6 @@ from contextlib import ExitStack
 from functools import partial
 from itertools import count
 from pathlib import Path
-from typing import TypeVar
 
 import trio
 
@@ -32,8 +31,6 @@ from tests.support.small_ledger import Actor, of_member, service
 
 STARTED_S = 1.5
 PATIENCE_S = 30.0
-
-T = TypeVar("T")
 
 
 class _ChecksOfBlocks(Checks):
@@ -67,14 +64,14 @@ class ManyMembers:
         self._seed = seed
         self._numbers = count()
 
-    def run(self, story: Callable[["ManyMembers"], Awaitable[T]]) -> T:
+    def run[T](self, story: Callable[[ManyMembers], Awaitable[T]]) -> T:
         """Start all nodes, and play a story in virtual time."""
         with ExitStack() as stack:
             folder = stack.enter_context(memory_folder())
             stack.enter_context(remembered_signatures())
             return run_steadily(self._seed, partial(self._main, story, folder, stack))
 
-    async def _main(self, story: Callable[["ManyMembers"], Awaitable[T]], folder: Path, stack: ExitStack) -> T:
+    async def _main[T](self, story: Callable[[ManyMembers], Awaitable[T]], folder: Path, stack: ExitStack) -> T:
         names = (*self.observers, *self.validators)
         self.world = world = World(self._seed)
         stack.enter_context(node_logs(world, traced=False))

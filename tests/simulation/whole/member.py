@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TypeVar
 
 import trio
 
@@ -27,8 +26,6 @@ from tests.support.small_ledger import of_member, service
 MEMPOOL_MAX = 8
 BLOCKS_BEHIND_MAX = 6
 START_NUMBER_BYTES = 16
-
-T = TypeVar("T")
 
 
 class NodeGoneError(Exception):
@@ -122,7 +119,7 @@ class Member:
                 quarantine_damaged_ledger(self.machine.folder, damage, self.votes.name)
         except* PowerLossError:
             pass
-        except* (DatabaseError, OSError, VoteLogError):
+        except* DatabaseError, OSError, VoteLogError:
             if not self.machine.has_refused:
                 raise
             # The operator sees why, makes room, and starts it again.
@@ -172,7 +169,7 @@ class Member:
         body = encode_body(self.genesis.chain_id, nonce, not_after_s, self.name, [key.key], method, arguments)
         return body, encode_envelope(body, [sign_body(body, key.seed)])
 
-    async def ask(self, work: Callable[[ReplicaComponents], Awaitable[T]]) -> T:
+    async def ask[T](self, work: Callable[[ReplicaComponents], Awaitable[T]]) -> T:
         """Let the node do something for a client.
 
         Raises:

@@ -8,17 +8,15 @@ different orders. Time jumps to the next deadline when nobody can go on.
 import random
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 import trio
 import trio.testing
 from trio._core import _run
 
-T = TypeVar("T")
 
-
-async def _in_line(work: Callable[..., T], *arguments: Any, **_options: Any) -> T:
+async def _in_line[T](work: Callable[..., T], *arguments: Any, **_options: Any) -> T:
     await trio.lowlevel.checkpoint()
     return work(*arguments)
 
@@ -36,7 +34,7 @@ def steady(seed: int) -> Iterator[None]:
         yield
 
 
-def run_steadily(seed: int, main: Callable[[], Awaitable[T]]) -> T:
+def run_steadily[T](seed: int, main: Callable[[], Awaitable[T]]) -> T:
     """Run ``main`` in virtual time, which begins at 0."""
     with steady(seed):
         return trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0), strict_exception_groups=True)

@@ -74,7 +74,7 @@ class Wires:
     def line(self, a: str, b: str) -> Line:
         return self.lines[min(a, b), max(a, b)]
 
-    def attach(self, port: "Port") -> None:
+    def attach(self, port: Port) -> None:
         """A node runs: it dials."""
         self.ports[port.name] = port
         self.dial(port.name)
@@ -84,7 +84,7 @@ class Wires:
         for line in self._lines_of(name):
             self._dial(line)
 
-    def detach(self, port: "Port", *, silently: bool) -> None:
+    def detach(self, port: Port, *, silently: bool) -> None:
         """A node is gone; ``silently``: nobody is told, as when it loses its power."""
         del self.ports[port.name]
         for line in self._lines_of(port.name):

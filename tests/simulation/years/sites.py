@@ -173,7 +173,7 @@ class Site:
                         self.node = None
         self._ended.set()
 
-    def invite(self, other: "Site", members: Sequence["Site"]) -> None:
+    def invite(self, other: Site, members: Sequence[Site]) -> None:
         """Put an invite into another home, as ``members invite`` and ``join`` do."""
         ledger = self.node.replica.opened.ledger
         genesis = self.home.genesis_file.read_bytes()
@@ -224,7 +224,7 @@ class Site:
     def restore(self) -> None:
         assert restore_home(self._backups, self._backups.newest(), [self._backup_key], self.home, ignored).missing == {}
 
-    def adopt(self, old: "Site") -> None:
+    def adopt(self, old: Site) -> None:
         adopted = adopt_predecessor_backup(
             old._backups,
             old._backups.newest(),

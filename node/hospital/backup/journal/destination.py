@@ -68,7 +68,7 @@ def read_entries(folder: Path, chain: str, first: int) -> Iterator[tuple[int, st
         start += len(entries)
 
 
-def send_entries(folder: Path, bucket: "S3Bucket | None", name: str, entries: Sequence[bytes]) -> int:
+def send_entries(folder: Path, bucket: S3Bucket | None, name: str, entries: Sequence[bytes]) -> int:
     """Create a file. Return how many entries it has: fewer, if an attempt before a crash or an error has made it.
 
     Raises:
@@ -99,7 +99,7 @@ def _own_entries(data: bytes, entries: Sequence[bytes]) -> Sequence[bytes]:
     return found
 
 
-def download_journal(bucket: "S3Bucket", lengths: Mapping[str, int], folder: Path) -> int:
+def download_journal(bucket: S3Bucket, lengths: Mapping[str, int], folder: Path) -> int:
     """Fetch those files among the objects of a bucket that a folder lacks. Return how many.
 
     Raises:

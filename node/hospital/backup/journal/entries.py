@@ -70,7 +70,7 @@ class Chain(Struct, frozen=True):
             if not hmac.compare_digest(plain[:_DIGEST_BYTES], self.tag(b"entry %d" % number, content)):
                 raise JournalDamagedError("was not written by this node")
             return _ENTRY.decode(content)
-        except (pyrage.DecryptError, msgspec.DecodeError):
+        except pyrage.DecryptError, msgspec.DecodeError:
             raise JournalDamagedError("cannot be decrypted") from None
 
 
@@ -83,7 +83,7 @@ def load_chain(home: Home) -> Chain | None:
     """Return a home's chain; None if it has no usable one."""
     try:
         return msgspec.json.decode(chain_file(home).read_bytes(), type=Chain)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

@@ -49,7 +49,7 @@ class ReplayTarget(NamedTuple):
     store: StorePaths
 
     @classmethod
-    def of(cls, home: Home, config: Config) -> "ReplayTarget":
+    def of(cls, home: Home, config: Config) -> ReplayTarget:
         """Return the places in a home with these settings."""
         return cls(home, roots_of(home, config), StorePaths.of(home, config))
 

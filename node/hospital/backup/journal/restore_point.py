@@ -41,7 +41,7 @@ def read_restore_point(home: Home) -> RestorePoint | None:
         return msgspec.json.decode(_file(home).read_bytes(), type=RestorePoint)
     except FileNotFoundError:
         return None
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return RestorePoint(0, f"{_file(home).name} in the home is damaged")
 
 

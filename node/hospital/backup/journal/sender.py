@@ -135,7 +135,7 @@ class Sender:
             except (JournalDamagedError, sqlite3.Error) as error:
                 self._pause(f"the journal cannot be sent: {error}")
 
-    def _send_file(self, bucket: "S3Bucket | None") -> None:
+    def _send_file(self, bucket: S3Bucket | None) -> None:
         started = monotonic()
         synced = self._synced
         try:

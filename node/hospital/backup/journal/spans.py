@@ -60,7 +60,7 @@ def load_span(backups: BackupFolder, name: str) -> Span | None:
         return msgspec.json.decode(_span_file(backups, name).read_bytes(), type=Span)
     except FileNotFoundError:
         return None
-    except (OSError, ValueError):
+    except OSError, ValueError:
         raise JournalDamagedError(f"sets/{name}.journal is damaged") from None
 
 
@@ -115,7 +115,7 @@ def expire_journal(home: Home, backups: BackupFolder) -> None:
                 folder.rmdir()
 
 
-def expire_journal_in_bucket(backups: BackupFolder, bucket: "S3Bucket", names: Iterable[str]) -> None:
+def expire_journal_in_bucket(backups: BackupFolder, bucket: S3Bucket, names: Iterable[str]) -> None:
     """Do the same among some objects of a bucket that has all backups of the folder."""
     needed = _first_needed(backups)
     chains = dict[str, dict[int, str]]()

@@ -24,7 +24,7 @@ _PREFIX = f"{ARCHIVE_FOLDER}/"
 
 
 def upload_archive(
-    folder: Path, chain_id: bytes, coverage: ArchiveCoverage, bucket: "S3Bucket", progress: Progress
+    folder: Path, chain_id: bytes, coverage: ArchiveCoverage, bucket: S3Bucket, progress: Progress
 ) -> None:
     """Send the segments of a locked archive that the bucket lacks. Then remove the tails that they replace.
 
@@ -47,7 +47,7 @@ def upload_archive(
     )
 
 
-def download_archive(bucket: "S3Bucket", folder: Path, progress: Progress) -> int:
+def download_archive(bucket: S3Bucket, folder: Path, progress: Progress) -> int:
     """Fetch the segments that a folder lacks. Return how many.
 
     Raises:
@@ -71,7 +71,7 @@ def _list_folder(folder: Path) -> dict[Segment, int]:
     return {segment: (folder / segment.name).stat().st_size for segment in segments}
 
 
-def _list_bucket(bucket: "S3Bucket") -> dict[Segment, int]:
+def _list_bucket(bucket: S3Bucket) -> dict[Segment, int]:
     sizes = {}
     for name, size_bytes in bucket.lengths().items():
         segment = Segment.parse(name.removeprefix(_PREFIX))

@@ -53,7 +53,7 @@ def load_archive_keys(home: Home) -> list[x25519.Identity]:
 def _read_key(path: Path) -> x25519.Identity | None:
     try:
         return x25519.Identity.from_str(path.read_text("ascii").strip())
-    except (FileNotFoundError, UnicodeDecodeError, pyrage.IdentityError):
+    except FileNotFoundError, UnicodeDecodeError, pyrage.IdentityError:
         return None
 
 

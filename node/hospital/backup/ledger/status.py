@@ -31,7 +31,7 @@ def read_archive_status(home: Home) -> ArchiveStatus:
     """Return the status. A missing or damaged file means that no archive is known."""
     try:
         return msgspec.json.decode(_status_file(home).read_bytes(), type=ArchiveStatus)
-    except (OSError, ValueError, msgspec.DecodeError):
+    except OSError, ValueError, msgspec.DecodeError:
         return ArchiveStatus()
 
 

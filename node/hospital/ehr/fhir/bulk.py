@@ -172,7 +172,7 @@ def _finished(ehr: EhrClient, url: str, sleep: Callable[[float], object]) -> Ehr
         try:
             reply = ehr.request(url, {"Accept": "application/json"})
             failures = 0
-        except (EhrTransientError, EhrDownError):
+        except EhrTransientError, EhrDownError:
             if (failures := failures + 1) == FAILED_POLLS_MAX:
                 raise
             sleep(pause_s)

@@ -31,7 +31,7 @@ from contextlib import contextmanager, suppress
 from email.utils import parsedate_to_datetime
 from functools import cached_property, partial
 from threading import Event, Lock
-from typing import IO, Any, NamedTuple, TypeVar
+from typing import IO, Any, NamedTuple
 from urllib.parse import quote, urlencode, urljoin, urlsplit
 
 import msgspec
@@ -80,8 +80,6 @@ _RESTRICTED = {"system": "http://terminology.hl7.org/CodeSystem/v3-Confidentiali
 _TRANSIENT = {"transient", "lock-error", "no-store", "timeout", "throttled"}
 _OVERLAP = "the EHR's pages repeat a result, so another may be missing; add _sort=_id to this type in source.searches"
 _INCOMPLETE = "the EHR says that its answer is incomplete: "
-
-T = TypeVar("T")
 
 
 class EhrError(Exception):
@@ -210,7 +208,7 @@ def relative_reference_of(content: bytes) -> str:
     """Return ``Type/id`` of a resource, only its type if it has no id, and nothing if it is no resource."""
     try:
         head = msgspec.json.decode(content, type=_Head)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return ""
     return f"{head.resource_type}/{head.id}".removesuffix("/")
 
@@ -239,7 +237,7 @@ def identifier_query(kind: str, identifier: str) -> str:
     return f"{kind}?identifier={escape_search_value(system)}%7C{escape_search_value(value)}"
 
 
-def decode_ehr_response(body: bytes, response_type: type[T], what: str) -> T:
+def decode_ehr_response[T](body: bytes, response_type: type[T], what: str) -> T:
     """Decode a JSON response as ``response_type``.
 
     Raises:
@@ -445,7 +443,7 @@ class EhrClient:
         text = reply.headers.get("Retry-After", "").strip()
         try:
             pause_s = int(text) if text.isdecimal() else parsedate_to_datetime(text).timestamp() - self._now_s()
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             return None
         return min(max(pause_s, 1), RETRY_AFTER_S_MAX)
 

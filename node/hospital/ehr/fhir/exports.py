@@ -121,7 +121,7 @@ class BulkImporter:
         stated, survivor = (b"", b"") if remembered else (stated, survivor)
         try:
             person = await self._person(name, stated, survivor)
-        except (FhirError, ValueError, RecursionError):
+        except FhirError, ValueError, RecursionError:
             return ChartImportResult(None, "fhir.invalid", nothing)
         # With two resources, the first is the survivor of a merge, and the last is the patient of this call.
         first = person._replace(resources=person.resources[:1])

@@ -501,7 +501,7 @@ def _may_be_ccda(document: bytes) -> bool:
     """Tell whether a DocumentReference may have a C-CDA, unlike a scan or a text."""
     try:
         attachments = objects_at(parse_resource(document), "content.attachment")
-    except (FhirError, ValueError, RecursionError):
+    except FhirError, ValueError, RecursionError:
         return True
     return any(_may_be_ccda_type(str(each.get("contentType", ""))) for each in attachments)
 

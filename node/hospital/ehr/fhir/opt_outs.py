@@ -12,9 +12,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
+from typing import override
 
 import trio
-from typing import override
 
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import parse_resource
@@ -192,7 +192,7 @@ class EhrOptOutReader(Worker[Mrns]):
                 continue
             try:
                 choice = choice_in_consent(parse_resource(content), today, self._opt_outs.forms)
-            except (FhirError, ValueError, RecursionError):
+            except FhirError, ValueError, RecursionError:
                 choice = PrivacyChoice(source=name, reading="task")
             if choice:
                 yield replace(choice, source=name)

@@ -85,12 +85,12 @@ class EhrPerson(NamedTuple):
         listed = [*(each in in_use for each in mrns), *(each in self.mrns(system) for each in mrns), True]
         return listed.index(True)
 
-    def without(self, ids: Collection[str]) -> "EhrPerson":
+    def without(self, ids: Collection[str]) -> EhrPerson:
         """Return the person without some patients who are other people."""
         rest = tuple(each for each in self.resources if str(each["id"]) not in ids)
         return EhrPerson(rest, self.server, self.strangers.union(ids))
 
-    def groups(self) -> list["EhrPerson"]:
+    def groups(self) -> list[EhrPerson]:
         """Split the patients into those whom the EHR has merged.
 
         A patient who is still in use, and has no link, is not merged just because another one claims to replace them.
@@ -254,7 +254,7 @@ def is_another_patients(person: EhrPerson, content: bytes) -> bool:
     """Tell whether the EHR has moved a resource to another patient."""
     try:
         resource = parse_resource(content)
-    except (FhirError, ValueError, RecursionError):
+    except FhirError, ValueError, RecursionError:
         return False
     names = person.names
     return "another" in {

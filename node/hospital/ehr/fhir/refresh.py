@@ -3,9 +3,9 @@
 import logging
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from typing import override
 
 import trio
-from typing import override
 
 from node.hospital.ehr.fhir.sync import ChartSynchroniser, ChartSyncOutcome
 from node.hospital.ehr.gap_messages import REREAD_S

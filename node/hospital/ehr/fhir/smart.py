@@ -78,7 +78,7 @@ def _load(path: Path) -> Key:
     pem = read_private(path, KEY_BYTES_MAX)
     try:
         key = load_pem_private_key(pem, None, unsafe_skip_rsa_key_validation=True)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         key = None
     if isinstance(key, RSAPrivateKey) and key.key_size >= KEY_BITS_MIN:
         return RSAKey(key, pem)

@@ -754,7 +754,7 @@ def _directives_among(resources: Mapping[str, bytes], target: ChartSyncTarget) -
 def _may_be_directive(content: bytes) -> bool:
     try:
         return clinical_relevance_of(parse_resource(content)) == "lasting"
-    except (FhirError, ValueError, RecursionError):
+    except FhirError, ValueError, RecursionError:
         return True  # Its ingest reports the problem.
 
 

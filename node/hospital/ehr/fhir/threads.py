@@ -1,14 +1,10 @@
 """Lets the node await the blocking client, which commands use without trio."""
 
 from collections.abc import Callable
-from typing import TypeVar, TypeVarTuple
 
 import trio
 
-T = TypeVar("T")
-Arguments = TypeVarTuple("Arguments")
 
-
-async def run_ehr_request(function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+async def run_ehr_request[*Arguments, T](function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
     """Run a blocking EHR request in a thread. It uses no disk thread, and is abandoned on cancellation."""
     return await trio.to_thread.run_sync(function, *arguments, abandon_on_cancel=True)  # type: ignore[call-arg]

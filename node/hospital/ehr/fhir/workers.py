@@ -11,7 +11,6 @@ A job is a patient's DID, and a *kind* is a FHIR type. A chart is *kept current*
 import heapq
 import math
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-
 from typing import override
 
 from node.hospital.ehr.fhir.client import PROBE_MRN, EhrClient, EhrError, identifier_query

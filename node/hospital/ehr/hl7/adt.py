@@ -26,10 +26,9 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import product
 from shlex import quote
-from typing import Literal
+from typing import Literal, override
 
 from msgspec.structs import replace
-from typing import override
 
 from caretrace.keys.did import encode_did
 from node.formats.fhir.patient_matching import is_placeholder_identifier, sanitise_text, traits_of

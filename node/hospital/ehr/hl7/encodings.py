@@ -7,9 +7,9 @@ writes the setting for each sender that relied on the guess. That sender is then
 import logging
 import tomllib
 from collections.abc import Iterator
+from typing import override
 
 import trio
-from typing import override
 
 from caretrace.keys.private_file import write_private
 from node.formats.hl7v2.charsets import UTF_8, Hl7File, with_encoding

@@ -5,11 +5,11 @@ import sqlite3
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import override
 from zoneinfo import ZoneInfo
 
 import msgspec
 import trio
-from typing import override
 
 from caretrace.answers.source import FeedSender
 from caretrace.answers.status import NodeCondition

@@ -26,11 +26,10 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import takewhile
-from typing import NamedTuple
+from typing import NamedTuple, override
 
 import trio
 from msgspec.structs import replace
-from typing import override
 
 from node.formats.hl7v2.charsets import Hl7File
 from node.formats.hl7v2.events import Hl7Event, parse_hl7_event, salvage_event_s, salvage_patients

@@ -56,7 +56,7 @@ class MessageMismatchReview:
         store = self._index_store
         try:
             message = self._inbox.message(entry)
-        except (RowDamagedError, DataKeyDamagedError):
+        except RowDamagedError, DataKeyDamagedError:
             return None  # It stays in the operator's list, and a retry names the damage.
         known = next((each for each in map(store.load, entry.mrns) if each.chart), None)
         if not (message and known and known.chart):

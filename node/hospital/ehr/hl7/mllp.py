@@ -165,7 +165,7 @@ class MllpListener:
                     return
         raise DisconnectError("the sender is not in source.mllp_senders")
 
-    async def _hold_place(self, stream: trio.abc.Stream, sender: str, certified: "TlsSender | None") -> None:
+    async def _hold_place(self, stream: trio.abc.Stream, sender: str, certified: TlsSender | None) -> None:
         if len(self._idle_since_s) == CONNECTIONS_MAX:
             self._close_longest_idle()
         with trio.CancelScope() as connection:
@@ -176,7 +176,7 @@ class MllpListener:
                 self._idle_since_s.pop(connection, None)
 
     async def _acknowledge_messages(
-        self, stream: trio.abc.Stream, sender: str, certified: "TlsSender | None", connection: trio.CancelScope
+        self, stream: trio.abc.Stream, sender: str, certified: TlsSender | None, connection: trio.CancelScope
     ) -> None:
         # An engine has several channels. Only one that connects after a disconnect can be the repaired one.
         earlier_disconnect = self._disconnects.get(sender)
@@ -237,7 +237,7 @@ async def _sends_anything(plain: trio.SocketStream) -> bool:
     return bool(first_byte)
 
 
-async def read_mllp_frames(stream: trio.abc.ReceiveStream) -> AsyncGenerator[MllpFrame, None]:
+async def read_mllp_frames(stream: trio.abc.ReceiveStream) -> AsyncGenerator[MllpFrame]:
     """Yield the messages of a connection until it ends.
 
     Raises:

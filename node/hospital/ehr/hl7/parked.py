@@ -7,7 +7,6 @@ situation. It can expire only after that retry, and only if it is unusable or ha
 
 from collections import deque
 from collections.abc import Iterable, Sequence
-
 from typing import override
 
 from node.hospital.ehr.fhir.sync import ChartSynchroniser

@@ -19,7 +19,7 @@ class UnusableMessage(NamedTuple):
     beginning: bytes
 
     @classmethod
-    def decode(cls, stored: bytes) -> "UnusableMessage | None":
+    def decode(cls, stored: bytes) -> UnusableMessage | None:
         """Read a message of the inbox; None if it is a whole one."""
         if not stored.startswith(_MARK):
             return None

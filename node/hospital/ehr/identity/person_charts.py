@@ -15,16 +15,14 @@ chart, which is listed next. The reader may not read it, so it is ``closed``, an
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Generic, TypeVar
 
 from caretrace.answers.gaps import RecordGap
 from node.hospital.ehr.identity.matched_charts import LINKED, MatchedChartFinder
 from node.hospital.member.batching import run_both, run_concurrently
 
-Listing = TypeVar("Listing")
 GapListener = Callable[[Sequence[RecordGap]], Awaitable[None]]
 """Gets the hospitals' gaps early, while the custodians still wait for the block that logs the listing."""
-ListChart = Callable[[bytes, GapListener], Awaitable[tuple[Listing, Sequence[RecordGap]]]]
+type ListChart[Listing] = Callable[[bytes, GapListener], Awaitable[tuple[Listing, Sequence[RecordGap]]]]
 """Returns the listing of a chart, and its gaps."""
 
 
@@ -32,7 +30,7 @@ async def ignore_gaps(_gaps: Sequence[RecordGap]) -> None:
     """Leave the gaps to the listing, which has them too."""
 
 
-class PersonCharts(Generic[Listing]):
+class PersonCharts[Listing]:
     """The charts of one request.
 
     Attributes:

@@ -11,10 +11,10 @@ travels further. ``node.hospital.people.received_notices`` says what it does at 
 
 from collections.abc import Iterator, Sequence
 from functools import partial
+from typing import override
 
 import trio
 from msgspec.structs import replace
-from typing import override
 
 from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value
 from caretrace.protocol.codes import TELLS_TOPIC
@@ -116,7 +116,7 @@ class PersonNoticeExchange(PersistentPatientWorker):
     def _has_news(self, chart: bytes) -> bool:
         try:
             notices = self._notices(chart)
-        except (RowDamagedError, DataKeyDamagedError):
+        except RowDamagedError, DataKeyDamagedError:
             return True  # Its job reports the damage, and stops no other.
         return any(self._delivered.get(member, {}).get(chart) != notice for member, notice in notices.items())
 

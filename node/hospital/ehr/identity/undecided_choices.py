@@ -4,7 +4,6 @@ The desk decides one task. The operator decides all tasks of a value by naming i
 """
 
 from collections.abc import Sequence
-
 from typing import override
 
 from node.hospital.member.context import MemberContext

@@ -2,7 +2,6 @@
 
 import logging
 from collections.abc import Awaitable, Callable
-
 from typing import override
 
 from node.hospital.ehr.stays.rules import Situation, care_periods

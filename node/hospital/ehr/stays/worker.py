@@ -26,11 +26,11 @@ the row expects none. It is adopted, and lasts until it expires or the discharge
 import heapq
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import override
 from weakref import WeakValueDictionary
 
 import trio
 from msgspec.structs import replace
-from typing import override
 
 from caretrace.protocol.consent import ExclusionEnded, ExclusionSet
 from caretrace.protocol.treatment import DeclareTreatment, EndTreatment, TreatmentDeclared, TreatmentEnded

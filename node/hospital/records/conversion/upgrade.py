@@ -5,7 +5,6 @@ A release that adds a rule, or that labels differently, raises the ``revision`` 
 """
 
 from collections.abc import Callable, Iterable, Iterator
-
 from typing import override
 
 from node.hospital.member.context import MemberContext

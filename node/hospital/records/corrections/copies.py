@@ -79,7 +79,7 @@ def _is_same_file(components: IngestComponents, one: bytes, other: bytes) -> boo
             days.append(read_record_categories_and_dates(entry, held.locate(version, entry)).days)
             for piece in held.content(version, entry):
                 hasher.update(piece)
-        except (BlobError, SealError, BlobDamagedError, BlobNotFoundError):
+        except BlobError, SealError, BlobDamagedError, BlobNotFoundError:
             return False  # It cannot be compared, so the withdrawal only names it.
         digests.add(hasher.digest())
     return len(digests) == 1 and max(first for first, _ in days) <= min(last for _, last in days)

@@ -44,7 +44,7 @@ def read_record_json(ledger: Ledger, held: HeldRecords, version: bytes) -> bytes
         if entry is None or held.place(version, entry)[1] > RESOURCE_BYTES_MAX:
             return None
         content = b"".join(held.content(version, entry))
-    except (BlobError, SealError, BlobDamagedError, BlobNotFoundError):
+    except BlobError, SealError, BlobDamagedError, BlobNotFoundError:
         return None  # ``record review`` and ``vault verify`` report it.
     return content if may_be_json(content[:64]) else None
 

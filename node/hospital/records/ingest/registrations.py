@@ -22,11 +22,11 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from typing import override
 
 import msgspec
 import trio
 from msgspec.structs import replace
-from typing import override
 
 from caretrace.protocol.codec import Value
 from caretrace.protocol.declaring import DECLARED

@@ -65,7 +65,7 @@ def as_superseded(content: bytes) -> bytes:
         elements = msgspec.json.decode(decode_stored(content), type=dict[str, msgspec.Raw])
         meta = msgspec.json.decode(elements.get("meta", b"{}"), type=dict[str, msgspec.Raw])
         tags = msgspec.json.decode(meta.get("tag", b"[]"), type=list[msgspec.Raw])
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         attachment = {"title": "The earlier version of this record has the document."}
         return as_superseded(msgspec.json.encode({"resourceType": DOCUMENT, "content": [{"attachment": attachment}]}))
     return msgspec.json.encode({**elements, "meta": {**meta, "tag": [*tags, REPLACED_TAG]}, "status": "superseded"})

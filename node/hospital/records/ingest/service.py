@@ -552,7 +552,7 @@ class IngestService:
         twins = InheritedFromDuplicates()
         turn = AsyncExitStack()
 
-        async def listen() -> AsyncGenerator[bytes, None]:
+        async def listen() -> AsyncGenerator[bytes]:
             async for piece in content:
                 if outline and outline.wants_more:
                     await in_thread(outline.add, piece)
@@ -860,7 +860,7 @@ class _BufferedBody:
             self._beginning += (part or b"")[: BEGINNING_BYTES - len(self._beginning)]
         return self._read.getvalue()
 
-    def __aiter__(self) -> "_BufferedBody":
+    def __aiter__(self) -> _BufferedBody:
         """Read all of it, from its beginning."""
         return self
 

@@ -385,7 +385,9 @@ class UploadService:
             UploadError, VaultFullError: as for ``upload``. Then none of the records is stored.
         """
         with ExitStack() as files:
-            encrypted = await in_thread(lambda: [*map(partial(self._encrypt, files), metadata_list, contents)])
+            encrypted = await in_thread(
+                lambda: [*map(partial(self._encrypt, files), metadata_list, contents, strict=True)]
+            )
             new_records = [
                 NewRecord(planned.kinds, planned.tags, each.commitment, each.pointer)
                 for planned, each in zip(group.planned, encrypted, strict=True)
@@ -410,7 +412,7 @@ class UploadService:
         def store() -> tuple[list[PendingRegistration], list[RecordMetadata]]:
             completed = [*map(self.complete_metadata, metadata_list)]
             with ExitStack() as files:
-                encrypted = [*map(partial(self._encrypt, files), completed, contents)]
+                encrypted = [*map(partial(self._encrypt, files), completed, contents, strict=True)]
                 signed = [
                     self.registrations.sign(self._registration(metadata, its_tags, each.commitment, each.pointer))
                     for metadata, its_tags, each in zip(completed, tags, encrypted, strict=True)
@@ -679,7 +681,7 @@ def as_entered_in_error(content: bytes) -> bytes:
     try:
         elements = msgspec.json.decode(decode_stored(content), type=dict[str, msgspec.Raw])
         kind = msgspec.json.decode(elements["resourceType"], type=str)
-    except (msgspec.DecodeError, ValueError, KeyError, RecursionError):
+    except msgspec.DecodeError, ValueError, KeyError, RecursionError:
         kind = "Binary"
         elements = {}
     if kind == "Binary":

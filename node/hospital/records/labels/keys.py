@@ -6,11 +6,10 @@ stay on the ledger and the key could reveal their labels.
 
 import logging
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, override
 
 import trio
 from nacl.utils import random
-from typing import override
 
 from caretrace.protocol.consent import ConsentRevoked, EndExclusion, Revoke
 from caretrace.protocol.record import RequestErasure

@@ -5,7 +5,6 @@ The node fetches them from the earlier hospital at once, because that hospital m
 
 import logging
 from collections.abc import Iterator, Sequence
-
 from typing import override
 
 from caretrace.protocol.people import PatientMoved

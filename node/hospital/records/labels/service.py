@@ -163,7 +163,7 @@ def _decode_request(payload: bytes) -> LabelKeyRequest | HospitalLabelKeyRequest
         return NEWER_LABEL_REQUEST.decode(payload)
 
 
-def _withheld(error: "LabelKeyUnavailableError | DecodeError") -> PeerRefusal:
+def _withheld(error: LabelKeyUnavailableError | DecodeError) -> PeerRefusal:
     return PeerRefusal(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
 
 

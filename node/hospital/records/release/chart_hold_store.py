@@ -89,7 +89,7 @@ class ChartHoldStore:
         """
         try:
             return self._rows.get(subject) or []
-        except (RowDamagedError, DataKeyDamagedError):
+        except RowDamagedError, DataKeyDamagedError:
             if subject not in self._damaged:
                 self._damaged.add(subject)
                 self.note_damage()

@@ -13,12 +13,11 @@ import logging
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from heapq import nsmallest
-from typing import Annotated
+from typing import Annotated, override
 
 import msgspec
 import trio
 from msgspec.structs import replace
-from typing import override
 
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value, encode
 from caretrace.protocol.declaring import StateReader

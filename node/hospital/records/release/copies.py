@@ -24,7 +24,7 @@ rest. South stores the key only after the last chunk is checked.
 import logging
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Annotated, NamedTuple, TypeVar
+from typing import Annotated, NamedTuple
 
 import msgspec
 import trio
@@ -127,8 +127,6 @@ ARRIVALS_MAX = 8
 BEGIN_EVERY_S = 0.06
 CHECKED_BYTES_MAX = 64 << 20
 """Of a longer ciphertext, a holder confirms only the length. Reading all of it would delay the response too much."""
-
-T = TypeVar("T", CiphertextChunk, RecordCopyKeyResponse)
 
 
 class RecordCopyError(Exception):
@@ -529,7 +527,7 @@ class RecordCopyService:
         if arrival := self._arrivals.pop(record, None):
             arrival.abandon()
 
-    async def _from_any(
+    async def _from_any[T: (CiphertextChunk, RecordCopyKeyResponse)](
         self, record: bytes, held: _HeldRecord, kind: type[T], offset: int | None = None, first: str = ""
     ) -> tuple[T, str]:
         """Ask one holder after the other, beginning with ``first``. Also return which one answered."""

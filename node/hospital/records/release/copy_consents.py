@@ -8,7 +8,6 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
-
 from typing import override
 
 from caretrace.protocol.consent import ConsentRevoked, ExclusionSet, Provision

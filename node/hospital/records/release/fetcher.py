@@ -22,7 +22,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 import trio
 from msgspec.structs import replace as replace_fields
@@ -72,8 +72,6 @@ from node.ledger.views.disclosure import Disclosure, StateWithDisclosurePermits,
 
 log = logging.getLogger("caretrace.custody")
 
-T = TypeVar("T")
-R = TypeVar("R")
 
 GROUPS_AT_ONCE = 2
 DISCLOSURE_GROUPS_AT_ONCE = 12
@@ -94,9 +92,6 @@ class _ServedRead(Protocol):
     @property
     def height(self) -> int:
         """The height at which the read was served."""
-
-
-S = TypeVar("S", bound=_ServedRead)
 
 
 class CustodianUnreachableError(Exception):
@@ -232,7 +227,7 @@ class RecordFetcher:
         if permit.study is not None and version_in_force(self._context.state) < EXPORT_SINCE:
             raise deidentified_only_error()
 
-    async def fetch_served(
+    async def fetch_served[S: _ServedRead](
         self,
         access_id: bytes,
         service: PeerRpcMethod[RecordKeyRequest, S | PeerRefusal],
@@ -330,7 +325,7 @@ class RecordFetcher:
             return [response]
         try:
             from_copies = await self._keys_from_any(other_holders, replace_fields(request, accesses=lost))
-        except (ReleaseRefusedError, CustodianUnreachableError):
+        except ReleaseRefusedError, CustodianUnreachableError:
             return [response]  # It says why these records are missing.
         still_withheld = tuple(read for read in response.withheld if read.access not in lost)
         return [replace_fields(response, withheld=still_withheld), *from_copies]
@@ -395,7 +390,7 @@ class RecordFetcher:
             raise self._unreachable(custodian, "it sent a chunk of the wrong length")
         return response
 
-    async def _from_any(self, holders: Sequence[str], ask: Callable[[str], Awaitable[T]]) -> T:
+    async def _from_any[T](self, holders: Sequence[str], ask: Callable[[str], Awaitable[T]]) -> T:
         """Ask the custodian and then the other holders until one answers.
 
         If none does, report an outage rather than a loss: the silent holder may still have the record.
@@ -426,7 +421,7 @@ class RecordFetcher:
         holders = releasing_members(state, permit, record) or (record.custodian,)
         return _PermitAndHolders(permit, holders)
 
-    async def _ask(self, custodian: str, service: PeerRpcMethod[R, T], request: R, attempts: int) -> T:
+    async def _ask[R, T](self, custodian: str, service: PeerRpcMethod[R, T], request: R, attempts: int) -> T:
         for attempt in range(1, attempts + 1):
             try:
                 response = await service.request(self._context.peers, custodian, request)

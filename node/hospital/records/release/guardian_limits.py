@@ -234,7 +234,7 @@ class GuardianRecordFilter:
             return self._states_label(record)
         except VaultUnreachableError:
             raise
-        except (BlobError, SealError, VaultError):
+        except BlobError, SealError, VaultError:
             # It is erased, lost, or at another member, so nobody reads it here.
             return False
 

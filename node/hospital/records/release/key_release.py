@@ -16,7 +16,6 @@ a block. A permit with a ``case`` is break-glass access, which never waits for t
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from typing import TypeVar
 
 import trio
 
@@ -79,8 +78,6 @@ from node.ledger.views.disclosure import StateWithDisclosurePermits
 
 log = logging.getLogger("caretrace.custody")
 
-T = TypeVar("T")
-R = TypeVar("R", RecordKeyRequest, RecordKeysRequest, CiphertextRequest)
 
 REQUEST_WAIT_S = 1.0
 """An announced group waits this long for the block of its request."""
@@ -186,7 +183,9 @@ class KeyReleaseService:
             elif opened and ACCESSES.get(context.state, first_access) is None:
                 await self.servings.submit_early(ServeAccess(first_access), permits, announced.envelope)
 
-    async def _answer_peer(self, peer: str, request: R, release: Callable[[str, R], Awaitable[T]]) -> T | PeerRefusal:
+    async def _answer_peer[R: (RecordKeyRequest, RecordKeysRequest, CiphertextRequest), T](
+        self, peer: str, request: R, release: Callable[[str, R], Awaitable[T]]
+    ) -> T | PeerRefusal:
         try:
             return await release(peer, request)
         except ReleaseRefusedError as error:
@@ -236,7 +235,7 @@ class KeyReleaseService:
         assert height is not None, "no view without the committed trace"
         return view, self.servings.transaction_of(request.access, height), height
 
-    async def _serve_one(
+    async def _serve_one[T](
         self, peer: str, request: RecordKeyRequest, prepare: Callable[[PermittedRecord], T], *, is_view: bool
     ) -> tuple[PermittedRecord, T]:
         """Prepare what a reader gets, and only then record the read, so that a damaged record does not count."""

@@ -18,9 +18,9 @@ allergy, and both store that too. East returns. South reports the emergency, and
 import logging
 from collections.abc import Callable, Iterator
 from functools import partial
+from typing import override
 
 import trio
-from typing import override
 
 from caretrace.answers.status import NodeCondition
 from caretrace.protocol.access import DiscloseRecords, RecordsDisclosed

@@ -59,7 +59,7 @@ class RawMessageDetector:
                 is_message = starts_like_hl7v2(next(filter(None, self._held.content(record, entry)), b""))
             except VaultUnreachableError as error:
                 return error.code
-            except (BlobError, SealError, VaultError):
+            except BlobError, SealError, VaultError:
                 return DAMAGED
             self._is_message.put(record, is_message)
         return code if is_message else ""

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import trio
 
@@ -46,7 +46,6 @@ from node.hospital.vault.errors import BlobDamagedError, VaultError, VaultUnreac
 from node.hospital.vault.vault import Vault
 from node.ledger.contracts.rule import StateOverlay
 
-T = TypeVar("T")
 log = logging.getLogger("caretrace.custody")
 
 OPENED_AT_ONCE = 4
@@ -286,7 +285,7 @@ class RecordOpener:
         if self._read(held, self._vault.size_bytes, held.location.blob) != held.size_bytes:
             raise self._damaged(held, "its ciphertext has a different length than when it was written")
 
-    def _read(self, held: PermittedRecord, read: Callable[..., T], *arguments: object) -> T:
+    def _read[T](self, held: PermittedRecord, read: Callable[..., T], *arguments: object) -> T:
         """Read something of a record. This blocks for as long as a disk or an object store takes."""
         try:
             return read(*arguments)

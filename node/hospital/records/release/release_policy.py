@@ -165,7 +165,7 @@ class RecordReleasePolicy:
             return RELEASED
         return self.closed_to_others
 
-    def as_sensitive(self) -> "RecordReleasePolicy":
+    def as_sensitive(self) -> RecordReleasePolicy:
         """Return the policy that the record would have with an unknown sensitive label."""
         return dataclasses.replace(self, is_sensitive=True, told_tags=())
 

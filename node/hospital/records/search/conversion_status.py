@@ -79,16 +79,16 @@ class ConversionStatus(Value, frozen=True):
     withheld: tuple[Bytes32, ...] = ()
 
     @classmethod
-    def join(cls, some: Sequence["ConversionStatus"]) -> "ConversionStatus":
+    def join(cls, some: Sequence[ConversionStatus]) -> ConversionStatus:
         """Combine the responses of several custodians."""
         return cls(sum((each.originals for each in some), ()), sum((each.withheld for each in some), ()))
 
-    def withholding(self, records: Sequence[bytes]) -> "ConversionStatus":
+    def withholding(self, records: Sequence[bytes]) -> ConversionStatus:
         """Add more withheld records, as far as a response has room."""
         withheld = tuple(dict.fromkeys((*self.withheld, *records)))
         return ConversionStatus(self.originals, withheld[:WITHHELD_MAX])
 
-    def limit_to(self, member: str, state: StateReader) -> "ConversionStatus":
+    def limit_to(self, member: str, state: StateReader) -> ConversionStatus:
         """Keep what is about a member's own records. Attack: it keeps another hospital's out of the chart."""
 
         def is_its(record: bytes) -> bool:

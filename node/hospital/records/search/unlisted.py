@@ -107,7 +107,7 @@ class UnlistedRecords:
         self._index = index
         self._release_policies = release_policies
 
-    def filter_for(self, patient: bytes, reader: bytes | None) -> "ListingFilter":
+    def filter_for(self, patient: bytes, reader: bytes | None) -> ListingFilter:
         """Return the filter for one request. Without a ``reader``, it passes everything."""
         return ListingFilter(self._context, self, patient, reader)
 
@@ -221,7 +221,7 @@ class ListingFilter:
         self._why_closed = dict[str, UnlistedCause]()
         self._gaps = set[tuple[str, str]]()
 
-    def copy(self) -> "ListingFilter":
+    def copy(self) -> ListingFilter:
         """Return a filter that begins with the responses so far, for another list of the same request."""
         other = copy.copy(self)
         other._asked = {*self._asked}

@@ -53,7 +53,7 @@ class SourceFactStatement(msgspec.Struct, frozen=True, array_like=True, kw_only=
         """Its position in the sender's order."""
         return self.issued_s, self.stage, self.sent_s
 
-    def contains(self, other: "SourceFactStatement") -> bool:
+    def contains(self, other: SourceFactStatement) -> bool:
         """Tell whether its text has all lines of another one, in one piece."""
         return bool(other.lines) and b"".join(other.lines) in b"".join(self.lines)
 

@@ -14,7 +14,7 @@ import logging
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from enum import IntFlag
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -46,9 +46,6 @@ DOCUMENT_HISTORY = "Document/"
 """Begins the name of the history of a C-CDA's id. It is in ``outdated`` while that document is replaced."""
 
 log = logging.getLogger("caretrace.custody")
-
-T = TypeVar("T")
-Row = TypeVar("Row")
 
 
 class ConversionRoleFlags(IntFlag):
@@ -297,12 +294,12 @@ class DerivationTable:
             else:
                 HISTORIES.open(self._data_keys).erase(self._data_keys.digest(history.name))
 
-    def adopt_chart(self, predecessor: "DerivationTable", state: StateReader, patient: bytes) -> None:
+    def adopt_chart(self, predecessor: DerivationTable, state: StateReader, patient: bytes) -> None:
         """Copy what a predecessor's table has about a patient's records."""
         for version in iter_chart_versions(state, patient):
             self._adopt_version(predecessor, version)
 
-    def _adopt_version(self, predecessor: "DerivationTable", version: bytes) -> None:
+    def _adopt_version(self, predecessor: DerivationTable, version: bytes) -> None:
         if predecessor.has_tombstone(version):
             self.store_tombstone(version)
         if (converted := predecessor.find_original(version)) is not None:
@@ -313,7 +310,7 @@ class DerivationTable:
             self.store_original(version, converted)
 
 
-def read_row_unless_damaged(find: Callable[[T], Row | None], name: T) -> Row | None:
+def read_row_unless_damaged[T, Row](find: Callable[[T], Row | None], name: T) -> Row | None:
     """Read a row of the table. A damaged one counts as missing, so that converting the originals again mends it."""
     try:
         return find(name)

@@ -16,11 +16,10 @@ import math
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, Protocol, override
 
 import trio
 from msgspec.structs import replace
-from typing import override
 
 from caretrace.keys.encryption import SealError
 from caretrace.protocol.declaring import StateReader

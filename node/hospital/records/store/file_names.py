@@ -43,7 +43,7 @@ def find_file_name(data_keys: DataKeyStore, record: bytes) -> FileName:
         return UNNAMED
     try:
         return decrypt_file_name(data_keys.get(record).key, encrypted) or UNNAMED
-    except (BlobNotFoundError, DataKeyDamagedError):
+    except BlobNotFoundError, DataKeyDamagedError:
         return UNNAMED
 
 

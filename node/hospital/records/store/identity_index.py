@@ -28,11 +28,10 @@ from collections.abc import Callable, Iterator
 from hashlib import blake2b
 from itertools import count, takewhile
 from threading import Lock, RLock
-from typing import NamedTuple
+from typing import NamedTuple, override
 
 import msgspec
 from msgspec.structs import replace
-from typing import override
 
 from node.formats.analysis.identity_keys import DeduplicationKeys
 from node.hospital.records.store.record_identity import deduplication_index_keys
@@ -146,7 +145,7 @@ class _Page(NamedTuple):
     """Ids of versions, and sorted integers that each have the hash of a key and the place of a version."""
 
     ids: bytes
-    numbers: "array[int]"
+    numbers: array[int]
 
     @property
     def size(self) -> int:
@@ -383,7 +382,7 @@ class StoredDeduplicationIndex(DeduplicationIndex):
     def _has_row(self, name: bytes) -> bool:
         try:
             return self._rows.get(name) is not None
-        except (RowDamagedError, DataKeyDamagedError):
+        except RowDamagedError, DataKeyDamagedError:
             return True
 
     def _page_name(self, number: int) -> bytes:

@@ -53,7 +53,7 @@ def check_record_integrity(
     try:
         for _ in held.content(record, entry):
             on_chunk()
-    except (VaultFullError, VaultUnreachableError):
+    except VaultFullError, VaultUnreachableError:
         raise
     except (BlobError, SealError, VaultError) as error:
         return DamagedRecord(record, error.code, str(error))
@@ -207,7 +207,7 @@ class VaultVerifier:
             # First read all of it, so that an incomplete record never replaces a damaged one.
             for _ in source.chunks(blob, size_bytes):
                 pass
-        except (SealError, VaultError):
+        except SealError, VaultError:
             return False
         with suppress(
             ObjectVersionRetainedError

@@ -8,9 +8,9 @@ blocks are missing, or if they are more than 20,000. Each round also overwrites 
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
+from typing import override
 
 import trio
-from typing import override
 
 from caretrace.protocol.record import DestroyedRecord
 from caretrace.protocol.transaction import Transaction, calls_of

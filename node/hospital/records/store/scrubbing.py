@@ -23,7 +23,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
-
 from typing import override
 
 from caretrace.keys.encryption import SealError
@@ -243,7 +242,7 @@ class VaultScrubber(Worker[bytes]):
             blob, size_bytes = self._held.place(record, entry)
             if self._vault.size_bytes(blob) != size_bytes or record in self._damaged:
                 return False
-        except (BlobNotFoundError, BlobDamagedError, DataKeyDamagedError, SealError):
+        except BlobNotFoundError, BlobDamagedError, DataKeyDamagedError, SealError:
             return False
         is_large = size_bytes > SMALL_BYTES_MAX
         if (is_large and record not in self.missing) or check_record_integrity(self._held, record, entry) is None:

@@ -28,13 +28,12 @@ from importlib.metadata import version
 from itertools import chain as joined
 from itertools import count, takewhile
 from threading import Lock
-from typing import Any
+from typing import Any, override
 from zlib import crc32
 
 import msgspec
 import trio
 from msgspec.structs import replace
-from typing import override
 
 from caretrace.keys.encryption import BlobError, SealError
 from caretrace.protocol.ids import IdKind
@@ -288,7 +287,7 @@ class SearchIndex(Worker[bytes]):
             return known.kind in ALL_KINDS
         try:
             return (self._resource_in(record) or {}).get("resourceType") in ALL_KINDS
-        except (BlobError, SealError, VaultError, FhirError):
+        except BlobError, SealError, VaultError, FhirError:
             return False
 
     def _chart_index_of(self, patient: bytes) -> _ChartIndex:

@@ -532,7 +532,7 @@ class EventActorResolver:
         """Tell whether this node knows these packs as commissioned. It may still lack their maker's list."""
         try:
             return all(self._supply_chain.stock.unit(pack) for pack in packs)
-        except (SupplyChainError, Gs1Error):
+        except SupplyChainError, Gs1Error:
             return False
 
     async def wait_until_announced(self, packs: list[Pack], containers: list[str]) -> None:
@@ -593,7 +593,7 @@ class EventActorResolver:
         stock = self._supply_chain.stock
         try:
             return all(stock.find(stock.unit(pack)) for pack in packs) and all(map(stock.container, containers))
-        except (SupplyChainError, Gs1Error):
+        except SupplyChainError, Gs1Error:
             return False
 
 

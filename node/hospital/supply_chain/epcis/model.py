@@ -758,7 +758,7 @@ class _Node(NamedTuple):
 
     name: str
     text: str
-    fields: "tuple[_Node, ...]" = ()
+    fields: tuple[_Node, ...] = ()
 
 
 _SENSORS = "sensorElementList"
@@ -915,7 +915,7 @@ def _canonical(inside: str, name: str, value: str, prefixes: Mapping[str, str]) 
     if name in _TIMES and inside in ("", "sensorMetadata", "sensorReport"):
         try:
             moment = parse_timestamp(text).astimezone(UTC) + timedelta(microseconds=500)
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             raise ValueError(f"{name}: invalid date or time") from None
         return f"{moment:%Y-%m-%dT%H:%M:%S}.{moment.microsecond // 1000:03}Z"
     vocabulary = FIELD_VOCABULARIES.get((inside, name))
@@ -930,5 +930,5 @@ def _number(text: str) -> str:
     try:
         number = float(text)
         return str(int(number)) if number == int(number) else str(number)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return text

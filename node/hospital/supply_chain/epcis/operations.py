@@ -820,7 +820,7 @@ class ShipmentEventBatcher:
     def _is_in_shipment(self, found: PacksAndContainers) -> bool:
         try:
             return bool(self._supply_chain.partial_shipments.shipments(*found))
-        except (SupplyChainError, Gs1Error):
+        except SupplyChainError, Gs1Error:
             return False
 
     async def _answer(

@@ -241,7 +241,7 @@ def parse_expiry_s(expiry: str) -> int:
         if month := _MONTH.fullmatch(day):
             day = f"{month[1]}-{monthrange(int(month[1][:4]), int(month[1][5:]))[1]}"
         return int(datetime.fromisoformat(f"{day}T23:59:59+00:00").timestamp())
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         raise SupplyChainError("epcis.incomplete", "the expiry must be YYYY-MM-DD or YYYY-MM", "ilmd") from None
 
 

@@ -103,7 +103,7 @@ class NewEvent(NamedTuple):
     observed: Sequence[str]
 
     @property
-    def key(self) -> "Key":
+    def key(self) -> Key:
         """Return the key of this event in the store."""
         return self.id, self.event.error_declaration is not None
 
@@ -357,7 +357,7 @@ class EventStore:
             )
         )
 
-    def _transformed(self, condition: str, *values: str) -> dict[int, "_Transformation"]:
+    def _transformed(self, condition: str, *values: str) -> dict[int, _Transformation]:
         """Return the transformations that name a thing matching an SQL condition."""
         rows = self._read(
             f"""SELECT number, content FROM events WHERE type = 'TransformationEvent'

@@ -31,7 +31,7 @@ class Machine:
     async def request(self, _peer: str, _service: str, payload: bytes, _timeout_s: float) -> bytes:
         return await self.peer.answer(self.name, payload)
 
-    async def meet(self, *peers: "Machine") -> None:
+    async def meet(self, *peers: Machine) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.twins.run)
             for self.peer in peers:

@@ -65,7 +65,7 @@ class Hospitals:
         return answer.json() if answer.is_success else answer.json()["code"]
 
     @asynccontextmanager
-    async def desk(self, at: str = "north") -> AsyncIterator["Desk"]:
+    async def desk(self, at: str = "north") -> AsyncIterator[Desk]:
         async with operating(services_of(self.nodes[at], self.chain), self.folder / "node.sock") as client:
             yield Desk(client)
 

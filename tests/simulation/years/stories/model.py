@@ -41,7 +41,7 @@ class Version:
     """What a hospital has said about a fact from ``since_s`` on."""
 
     marker: str
-    owner: "Person"
+    owner: Person
     since_s: float
     labels: tuple[str, ...] = ()
     is_deleted: bool = False
@@ -73,7 +73,7 @@ class Fact:
     is_lost: bool = False
     was_restored: bool = False
     """Its hospital has gone back to a backup, which may lack a record of it."""
-    unseen_moves: list["Person"] = field(default_factory=list)
+    unseen_moves: list[Person] = field(default_factory=list)
     """Those from whom the EHR has moved it, until the node reads it by its id."""
     embargoed_until_s: float = 0
     """Its label key was lost while an exclusion needed it, so the label may be one that delays a patient's access."""
@@ -84,7 +84,7 @@ class Fact:
     record: str = ""
     original: str = ""
     """The id of the imported document or message that states it."""
-    comment: "Fact | None" = None
+    comment: Fact | None = None
     """A sentence about HIV in this allergy. Nobody has labelled it, so the node has to guess."""
 
     @property

@@ -9,7 +9,7 @@ from functools import partial
 from http.client import HTTPMessage
 from io import BytesIO
 from socket import AF_UNIX
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import unquote, urlsplit
 
 import pytest
@@ -26,7 +26,6 @@ from node.servers.gateway.token_socket import ConnectionPool, NodeResponse
 from tests.simulation.years.stories.turns import Turns
 from tests.support.mock_ehr import Response
 
-T = TypeVar("T")
 PATIENCE_S = 90
 
 
@@ -98,7 +97,7 @@ class Sockets:
             patch.setattr(many_reads, "ThreadPoolExecutor", lambda _: _OneAfterAnother())
             yield
 
-    async def _serve(self, app: Any, listeners: list["_Listener"], stop: trio.Event, **_: Any) -> None:
+    async def _serve(self, app: Any, listeners: list[_Listener], stop: trio.Event, **_: Any) -> None:
         self._apps[listeners[0].address] = app
         try:
             await stop.wait()
@@ -174,7 +173,7 @@ def _on_the_wire(answer: NodeResponse) -> BytesIO:
 
 
 class _OneAfterAnother(Executor):
-    def submit(self, work: Callable[..., T], /, *arguments: Any) -> Future[T]:
+    def submit[T](self, work: Callable[..., T], /, *arguments: Any) -> Future[T]:
         result: Future[T] = Future()
         result.set_result(work(*arguments))
         return result

@@ -7,12 +7,9 @@ whenever it sends a request or sleeps. So its time is the nodes' time, and a see
 import math
 from collections.abc import Awaitable, Callable
 from queue import SimpleQueue
-from typing import TypeVar
 
 import trio
 import trio.testing
-
-T = TypeVar("T")
 
 
 class _Abandoned(BaseException):
@@ -28,7 +25,7 @@ class Turns:
         self._to_simulation, self._from_client = trio.open_memory_channel(math.inf)
         self._answers: list = []
 
-    def run(self, main: Callable[[], Awaitable[T]]) -> T:
+    def run[T](self, main: Callable[[], Awaitable[T]]) -> T:
         """Run ``main`` in virtual time."""
         clock = trio.testing.MockClock(autojump_threshold=0)
         trio.lowlevel.start_guest_run(
@@ -38,7 +35,7 @@ class Turns:
             self._queue.get()()
         return self._endings[0].unwrap()
 
-    async def run_client(self, work: Callable[[], T]) -> T:
+    async def run_client[T](self, work: Callable[[], T]) -> T:
         """Run a blocking client to its end."""
         results = []
         errors = []
@@ -64,7 +61,7 @@ class Turns:
             raise errors[0]
         return results[0]
 
-    def wait_for(self, wanted: Callable[[], Awaitable[T]]) -> T:
+    def wait_for[T](self, wanted: Callable[[], Awaitable[T]]) -> T:
         """Hand over from the client to the simulation, until that has done something."""
         self._to_simulation.send_nowait(wanted)
         while not self._answers:
