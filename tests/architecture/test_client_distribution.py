@@ -17,7 +17,7 @@ from tests.support.source_tree import ROOT, files
 pytestmark = pytest.mark.slow
 
 # Python finds these only through the links that the test makes: the client's dependencies, and theirs.
-MODULES = "base58 cffi _cffi_backend* cryptography http_message_* http_sf* msgpack msgspec nacl typing_extensions.py"
+MODULES = "base58 cffi _cffi_backend* cryptography http_message_* http_sf* msgpack msgspec nacl"
 IMPORT_EVERY_MODULE = """
 import caretrace, cli, importlib, pkgutil
 for each in pkgutil.walk_packages(caretrace.__path__, "caretrace."):

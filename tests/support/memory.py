@@ -5,10 +5,7 @@ from collections.abc import Callable
 
 
 def peak_bytes(work: Callable[[], object]) -> int:
-    """Return the lowest peak of three runs: a peak also counts other threads, and tables of Python that just grow.
-
-    Do not call this in a long loop. Python 3.11 can crash if another thread frees memory while tracing starts or stops.
-    """
+    """Return the lowest peak of three runs: a peak also counts other threads, and tables of Python that just grow."""
     peaks = []
     tracemalloc.start()
     try:

@@ -65,7 +65,5 @@ def unpack_release(folder: Path, release: str) -> Stored:
 
 def _extract(file: Path, folder: Path) -> Stored:
     with tarfile.open(file) as archive:
-        # Python has this filter from 3.11.4 on, and Debian 12 has 3.11.2.
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)
-        archive.extractall(folder)  # noqa: S202 - our own fixture
+        archive.extractall(folder, filter="data")
     return Stored(folder)

@@ -128,7 +128,7 @@ def _drop_closed_items(value: Any) -> None:
 
 
 def _responses(route: Route, handler: Callable[..., Any], schemas: _Schemas) -> Json:
-    # From Python 3.14 on, a wrapper lacks the annotations that a decorator has set.
+    # A wrapper lacks the annotations that a decorator has set.
     declared = list(_contents(get_type_hints(unwrap(handler), include_extras=True)["return"]))
     contents, errors = ([each for each in declared if each.is_error == is_error] for is_error in (False, True))
     words = " ".join(each.description for each in contents if each.description)

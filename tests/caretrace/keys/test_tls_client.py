@@ -1,4 +1,4 @@
-"""A hospital's private CA is trusted alike on each version of Python."""
+"""A hospital's private CA is trusted alike with each build of Python."""
 
 import socket
 import ssl
@@ -6,6 +6,7 @@ import subprocess
 
 import pytest
 
+from caretrace.keys import tls_client
 from caretrace.keys.tls_client import create_client_context
 from tests.support.patience import PATIENCE_S
 from tests.support.required_programs import require_program
@@ -33,6 +34,18 @@ def test_a_private_ca_without_key_usage_is_trusted(connection, tmp_path):
     context = create_client_context((tmp_path / "ca.pem").read_text())
 
     with context.wrap_socket(connection, server_hostname="ehr") as encrypted:
+        assert encrypted.getpeercert()["subjectAltName"] == (("DNS", "ehr"),)
+
+
+def test_a_private_ca_that_the_system_trusts_is_trusted(connection, tmp_path, monkeypatch):
+    authorities = tmp_path / "certs"
+    authorities.mkdir()
+    (tmp_path / "ca.pem").copy_into(authorities)
+    subprocess.run(["openssl", "rehash", authorities], check=True)
+    monkeypatch.setattr(tls_client, "SYSTEM_AUTHORITIES", str(authorities))
+    monkeypatch.delenv("SSL_CERT_DIR", raising=False)
+
+    with create_client_context().wrap_socket(connection, server_hostname="ehr") as encrypted:
         assert encrypted.getpeercert()["subjectAltName"] == (("DNS", "ehr"),)
 
 

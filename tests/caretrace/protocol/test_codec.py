@@ -1,5 +1,4 @@
 import json
-import sys
 from functools import partial
 from hashlib import sha256
 from typing import Any
@@ -202,15 +201,6 @@ def test_the_verdict_over_a_provision_does_not_depend_on_the_depth_of_the_caller
         with pytest.raises(DecodeError) as refused:
             decoding_at_depth(frames, grant, nested_provision(levels))
         assert refused.value.code == "bytes.malformed"
-
-
-@pytest.mark.skipif(sys.version_info >= (3, 12), reason="from 3.12 on decoders count their recursion apart")
-def test_the_recursion_limit_is_reached_within_the_limit_on_arguments() -> None:
-    # Without this the test above would not see the case that it is about.
-    data = nested_provision(500)
-
-    with pytest.raises(DecodeError, match="nested too deep"):
-        decoding_at_depth(sys.getrecursionlimit() - 300, METHODS["consent.grant"].form, data)
 
 
 def test_a_provision_too_deep_cannot_be_made_either() -> None:
