@@ -1,6 +1,6 @@
 """Prints the software bill of materials (CycloneDX 1.5) of the Debian package. ``scripts/package`` runs it.
 
-    python scripts/generators/make_sbom.py ROOT "python3.11, libc6"
+    python scripts/generators/make_sbom.py ROOT "python3.15, libc6"
 
 ROOT has the package's files. The second argument names the packages of Debian that it requires.
 """

@@ -1,11 +1,10 @@
 """Every decoder of bytes from outside, under atheris: bytes that reach new lines are changed further.
 
-    python -m tests.decoders.fuzz --seconds 600
-    python -m tests.decoders.fuzz .fuzz/crash-…    one input that was found, again
+    scripts/fuzz --seconds 600
+    scripts/fuzz .fuzz/crash-…    one input that was found, again
 
 It ends with another exit code than 0 at the first input that breaks the law of ``Decoder.accepts``, or that takes more
 time or memory than it may. What it has learnt, and what it has found, stays in ``.fuzz`` for the next run.
-``scripts/soak`` installs atheris, from ``requirements/fuzz.txt``.
 """
 
 import argparse
@@ -32,7 +31,7 @@ EXAMPLES_EACH = 20
 
 def main(arguments: list[str]) -> None:
     """Fuzz for as long as is wanted, or read one file again; never returns."""
-    parser = argparse.ArgumentParser(prog="python -m tests.decoders.fuzz", description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/fuzz", description=__doc__)
     parser.add_argument("--seconds", type=int, default=60, help="how long")
     parser.add_argument("--seed", type=int, default=1, help="of chance")
     parser.add_argument("file", nargs="?", help="an input that was found")

@@ -16,10 +16,10 @@ from tests.support.source_tree import ROOT
 
 
 def test_the_bill_has_every_locked_dependency_and_every_library_of_the_pages(tmp_path: Path) -> None:
-    packages = tmp_path / "opt/caretrace/.venv/lib/python3.11/site-packages"
+    packages = tmp_path / "opt/caretrace/.venv/lib/python3.15/site-packages"
     packages.parent.mkdir(parents=True)
     packages.symlink_to(sysconfig.get_path("purelib"))
-    command = [sys.executable, ROOT / "scripts/generators/make_sbom.py", tmp_path, "python3.11, libc6"]
+    command = [sys.executable, ROOT / "scripts/generators/make_sbom.py", tmp_path, "python3.15, libc6"]
 
     bill = json.loads(subprocess.run(command, check=True, capture_output=True).stdout)
 

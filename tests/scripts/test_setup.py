@@ -26,15 +26,12 @@ echo "import sys; print('pip', *sys.argv[1:], file=open('$HOME/installed', 'a'))
 """
 TOOLS = ("cat", "cmp", "cp", "cut", "dirname", "mkdir", "readlink", "rm", "sed", "touch", "xargs")
 
-pytestmark = [
-    pytest.mark.skipif(sys.version_info >= (3, 13), reason="Python 3.13 and later need a compiler for plyvel"),
-    pytest.mark.slow,
-]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
 def clone(tmp_path: Path) -> Path:
-    """What setup reads, in a folder with a space in its name, on a Debian without a compiler or a browser."""
+    """What setup reads, in a folder with a space in its name, on a Debian without a browser."""
     top = tmp_path / "a clone"
     for folder in (*(top / name for name in (*PACKAGES, "scripts", "requirements")), tmp_path / "bin"):
         folder.mkdir(parents=True)
@@ -42,7 +39,7 @@ def clone(tmp_path: Path) -> Path:
         shutil.copy(ROOT / name, top / name)
     for name, pins in LOCKS.items():
         (top / "requirements" / f"{name}.txt").write_text(pins)
-    commands = {"id": "echo 1000", "apt-get": "exit 99", "uname": "echo ${MACHINE:-x86_64}", "uv": UV}
+    commands = {"id": "echo 1000", "apt-get": "exit 99", "c++": '[ -z "$NO_LEVELDB" ]', "uv": UV}
     for name, script in commands.items():
         (tmp_path / "bin" / name).write_text(f"#!/bin/sh\n{script}\n")
         (tmp_path / "bin" / name).chmod(0o755)
@@ -102,14 +99,14 @@ def test_each_installer_gets_the_settings_of_the_other_that_it_lacks(configured:
     assert dict(shared_settings(configured | {"PIP_CONFIG_FILE": "/dev/null"})) == added
 
 
-def test_a_platform_without_wheels_is_told_the_command_that_installs_a_compiler(clone: Path) -> None:
-    done = run_setup(clone, MACHINE="aarch64")
+def test_a_machine_that_cannot_compile_plyvel_is_told_the_command_that_mends_it(clone: Path) -> None:
+    done = run_setup(clone, NO_LEVELDB="1")
 
     command = done.stderr.splitlines()[-1].strip()
     assert done.returncode == 1
     assert command.startswith("sudo apt-get install -y")
     assert "libleveldb-dev" in command
-    assert "python3" not in command, "an interpreter from elsewhere needs no Python packages of the system"
+    assert ("python3.15-dev" in command) == sys.executable.startswith("/usr/bin/")
     assert not (clone / ".venv").exists()
 
 
@@ -121,16 +118,16 @@ def test_missing_test_programs_are_named_with_one_command_and_fail_only_in_ci(
 
     (command,) = [line.split() for line in done.stderr.splitlines() if "sudo apt-get install" in line]
     assert done.returncode == exit_code
-    assert {"nodejs", "chromium-driver", "firefox-esr", "tinyproxy-bin", "gcc"} <= set(command)
+    assert {"chromium-driver", "firefox-esr", "tinyproxy-bin", "gcc"} <= set(command)
 
 
 @pytest.mark.parametrize(
     ("version", "npm", "problem"),
     [
-        ("18.19.1", "touch node_modules/.package-lock.json", None),
-        ("12.22.9", "touch node_modules/.package-lock.json", "need Node.js 20.9"),
-        ("20.20.2", "exit 1", "needs a package registry"),
-        ("20.20.2", "exit 0", "needs a package registry"),
+        ("26.0.0", "touch node_modules/.package-lock.json", None),
+        ("24.15.0", "touch node_modules/.package-lock.json", "need Node.js 26"),
+        ("26.15.1", "exit 1", "needs a package registry"),
+        ("26.15.1", "exit 0", "needs a package registry"),
     ],
 )
 def test_an_old_nodejs_or_a_failing_npm_only_leaves_out_the_tests_of_javascript(
@@ -152,19 +149,27 @@ def test_an_old_nodejs_or_a_failing_npm_only_leaves_out_the_tests_of_javascript(
 
 
 def test_an_interpreter_that_does_not_run_is_refused_by_its_name(clone: Path) -> None:
-    done = run_setup(clone, CARETRACE_PYTHON="/nowhere/python3.12")
+    done = run_setup(clone, CARETRACE_PYTHON="/nowhere/python3.15")
 
     assert done.returncode == 1
-    assert "/nowhere/python3.12" in done.stderr
+    assert "/nowhere/python3.15" in done.stderr
     assert not (clone / ".venv").exists()
 
 
-def test_a_package_that_the_pip_of_debian_12_has_built_counts_and_a_missing_one_is_installed(clone: Path) -> None:
+def test_a_machine_without_python_3_15_is_told_how_to_get_it(clone: Path) -> None:
+    if Path("/usr/bin/python3.15").exists():
+        pytest.skip("this system has it")
+
+    done = run_setup(clone, CARETRACE_PYTHON="")
+
+    assert done.returncode == 1
+    assert "uv python install 3.15" in done.stderr
+
+
+def test_a_package_that_has_gone_is_installed_again(clone: Path) -> None:
     installed_by(clone)
     (package,) = clone.glob(".venv/lib/*/site-packages/trio-*")
 
-    package = package.rename(package.with_name("trio-1.0-py3.11.egg-info"))
-    assert installed_by(clone) == []
     package.unlink()
     assert "uv runtime.txt" in installed_by(clone)
 
