@@ -27,7 +27,8 @@ import os
 import re
 import shutil
 import threading
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+import weakref
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -329,6 +330,8 @@ class Database(DatabaseReader):
         super().__init__(source, ReadsInProgress())
         self.path = path
         self._failure: plyvel.Error | None = None
+        self._snapshots = weakref.WeakKeyDictionary[DatabaseReader, Callable[[], object]]()
+        """What releases each snapshot, by its reader."""
 
     @classmethod
     def open(cls, path: Path, *, create: bool = False) -> Self:
@@ -393,11 +396,18 @@ class Database(DatabaseReader):
 
     def snapshot(self) -> DatabaseReader:
         """Return a reader that sees the database as it is now, without later changes."""
-        return DatabaseReader(self._source.snapshot(), self._reads)
+        snapshot = self._source.snapshot()
+        reader = DatabaseReader(snapshot, self._reads)
+        # plyvel crashes the process if the garbage collector finds an unreleased snapshot in a cycle. So each is held
+        # here, and released when its reader goes or the database closes.
+        self._snapshots[reader] = weakref.finalize(reader, snapshot.close)
+        return reader
 
     def close(self) -> None:
         """Close the folder. A thread that still reads gets a ``DatabaseError``."""
         self._reads.end()
+        for release in [*self._snapshots.values()]:
+            release()
         self._source.close()
 
 

@@ -21,6 +21,7 @@ from storage.database import (
     DatabaseMissingError,
     DiskFullError,
 )
+from tests.support.source_tree import ROOT
 
 
 @pytest.fixture
@@ -279,3 +280,22 @@ def test_a_batch_that_the_disk_refuses_is_kept_not_even_in_part(database: Databa
     kept = [key for key, _ in again.scan(STATE)]
     assert kept == [STATE + bytes([number, part]) for number in range(refused) for part in range(10)]
     again.close()
+
+
+SNAPSHOT_IN_A_CYCLE = """
+import gc, pathlib, sys
+from storage.database import Database
+
+database = Database.open(pathlib.Path(sys.argv[1]), create=True)
+cycle = [database.snapshot()]
+cycle.append(cycle)
+"""
+
+
+@pytest.mark.parametrize(
+    "ending", ["del cycle; gc.collect()", "database.close(); del cycle; gc.collect()", "database.close()", ""]
+)
+def test_a_forgotten_snapshot_does_not_crash_the_process(ending, tmp_path):
+    program = [sys.executable, "-c", SNAPSHOT_IN_A_CYCLE + ending, tmp_path / "ledger"]
+
+    assert subprocess.run(program, cwd=ROOT, check=False).returncode == 0

@@ -52,7 +52,7 @@ def complete_openapi_document(app: FastAPI, document: Json, login: str) -> None:
     """Complete the document of an app. Its callers use the scheme ``login``; the operator, without one, needs none."""
     schemas = _Schemas()
     for endpoint in app.routes:
-        if isinstance(endpoint, APIRoute):
+        if isinstance(endpoint, APIRoute) and endpoint.include_in_schema:
             (route,) = (each for each in vars(endpoint.endpoint)["routes"] if each.path == endpoint.path)
             operation = document["paths"][endpoint.path_format][route.method.lower()]
             _describe(operation, route)

@@ -157,7 +157,7 @@ class _ClientSocket:
         return _on_the_wire(answer)
 
 
-def _read_headers(wire: BytesIO) -> HTTPMessage:
+def _read_headers(wire: BytesIO, **_limits: object) -> HTTPMessage:
     """Read well-formed headers. The parser of ``http.client`` takes a quarter of a client's time."""
     headers = HTTPMessage()
     while line := wire.readline().rstrip():
