@@ -28,7 +28,7 @@ import re
 import shutil
 import threading
 import weakref
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -330,8 +330,7 @@ class Database(DatabaseReader):
         super().__init__(source, ReadsInProgress())
         self.path = path
         self._failure: plyvel.Error | None = None
-        self._snapshots = weakref.WeakKeyDictionary[DatabaseReader, Callable[[], object]]()
-        """What releases each snapshot, by its reader."""
+        self._snapshots = set[Any]()
 
     @classmethod
     def open(cls, path: Path, *, create: bool = False) -> Self:
@@ -400,15 +399,23 @@ class Database(DatabaseReader):
         reader = DatabaseReader(snapshot, self._reads)
         # plyvel crashes the process if the garbage collector finds an unreleased snapshot in a cycle. So each is held
         # here, and released when its reader goes or the database closes.
-        self._snapshots[reader] = weakref.finalize(reader, snapshot.close)
+        self._snapshots.add(snapshot)
+        weakref.finalize(reader, _release_snapshot, snapshot, self._snapshots, self._reads)
         return reader
 
     def close(self) -> None:
         """Close the folder. A thread that still reads gets a ``DatabaseError``."""
         self._reads.end()
-        for release in [*self._snapshots.values()]:
-            release()
+        while self._snapshots:
+            self._snapshots.pop().close()
         self._source.close()
+
+
+def _release_snapshot(snapshot: Any, held: set[Any], reads: ReadsInProgress) -> None:
+    # A database that is closing releases its snapshots itself.
+    with suppress(DatabaseError), reads:
+        snapshot.close()
+        held.discard(snapshot)
 
 
 def add_entries_to_batch(
