@@ -1,7 +1,6 @@
 // Key boxes open as docs/spec/key-boxes.md says. Patients keep their sheets for years, so these bytes must never change.
 import assert from 'node:assert/strict';
 import test from 'node:test';
-import './older_nodejs.mjs';
 
 const web = new URL('../../../node/web/js/', import.meta.url);
 const { makeSheet, openWith, readSheet, sealFor } = await import(new URL('boxes.js', web));

@@ -1,7 +1,6 @@
 // A document in which pages can be drawn and pressed without a browser; the tests in tests/cluster have real ones.
 import { readFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
-import './older_nodejs.mjs';
 
 const { JSDOM } = createRequire(new URL('../../../scripts/javascript/', import.meta.url))('jsdom');
 const { window } = new JSDOM(readFileSync(new URL('../../../node/web/index.html', import.meta.url), 'utf8'));

@@ -2,7 +2,6 @@
 import assert from 'node:assert/strict';
 import test from 'node:test';
 import { drawn } from './document.mjs';
-import { mockTimeouts } from './older_nodejs.mjs';
 
 const web = new URL('../../../node/web/', import.meta.url);
 const load = (name) => import(new URL(name, web));
@@ -37,7 +36,7 @@ test('a complete file says when its hospital last asked for allergies, and for t
 });
 
 test('unfinished searches, and the sensitive records that wait for them, are one notice', (context) => {
-  mockTimeouts(context);
+  context.mock.timers.enable({ apis: ['setTimeout'] });
   const incomplete = [gap('matching'), { ...gap('matching'), member: 'east' }, gap('in_doubt')];
 
   const [warning] = drawn(arrivingRecords(here, PIA, { ...EMPTY, incomplete }, () => [])).all('[role=alert]');
@@ -47,7 +46,7 @@ test('unfinished searches, and the sensitive records that wait for them, are one
 });
 
 test('the records are drawn again when the copying ends, although another gap stays', async (context) => {
-  mockTimeouts(context);
+  context.mock.timers.enable({ apis: ['setTimeout'] });
   const first = { ...EMPTY, incomplete: [gap('copying'), gap('in_doubt')] };
   const page = drawn(arrivingRecords(here, PIA, first, ({ incomplete }) => [`gaps: ${incomplete.length}`]));
   document.body.append(page);
@@ -61,7 +60,7 @@ test('the records are drawn again when the copying ends, although another gap st
 });
 
 test('a reader of an outdated copy is offered the correction that arrives, although no count has changed', async (context) => {
-  mockTimeouts(context);
+  context.mock.timers.enable({ apis: ['setTimeout'] });
   const kinds = [{ category: 'allergy', count: 1 }];
   const page = drawn(arrivingRecords(here, PIA, { kinds, newest: 'r-old', incomplete: [gap('outdated')] }, ({ newest }) => [newest]));
   document.body.append(page);
@@ -132,7 +131,7 @@ test('a file that a patient takes along says what it lacks', () => {
 });
 
 test('Keep private does not say that nothing was found while the hospital copies, and then shows what has arrived', async (context) => {
-  mockTimeouts(context);
+  context.mock.timers.enable({ apis: ['setTimeout'] });
   const { show } = await load('pages/private.js');
   let preview = { records: [], not_covered: [], incomplete: [gap('copying')] };
   const others = { ...EMPTY, member: 'north', present_member: 'north', consents: [], protocol: { version: 4 } };

@@ -1,7 +1,6 @@
 // The names that patients give to their carers: in a browser that several people use, and on several devices.
 import assert from 'node:assert/strict';
 import test from 'node:test';
-import './older_nodejs.mjs';
 import { hex, random, text, utf8 } from '../../../node/web/js/bytes.js';
 import { mergeGivenNames } from '../../../node/web/js/given_names.js';
 import { personWith } from '../../../node/web/js/keys.js';

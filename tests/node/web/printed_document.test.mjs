@@ -4,7 +4,6 @@ import test from 'node:test';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { drawn } from './document.mjs';
 import { openChart } from './chart_page.mjs';
-import { mockTimeouts } from './older_nodejs.mjs';
 
 const load = (name) => import(new URL(`../../../node/web/${name}`, import.meta.url));
 const { overviewAfterCopying } = await load('pages/gaps.js');
@@ -91,7 +90,7 @@ test('the summary comes first, and a record repeats its warning instead of being
 
 for (const [cause, lasts, requests, remains] of [['copying', 2, 3, false], ['copying', Infinity, 31, true], ['unreachable', Infinity, 1, true]]) {
   test(`the document asks ${requests} times if a hospital is ${cause} for ${lasts} requests`, async (context) => {
-    mockTimeouts(context);
+    context.mock.timers.enable({ apis: ['setTimeout'] });
     const asked = [];
     globalThis.fetch = async (address) => {
       asked.push(String(address));

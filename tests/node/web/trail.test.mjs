@@ -2,7 +2,6 @@
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import test from 'node:test';
-import './older_nodejs.mjs';
 import { drawn, withRowsOpen } from './document.mjs';
 
 globalThis.location = { origin: 'http://localhost' };

@@ -3,7 +3,6 @@
 import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';
 import test from 'node:test';
-import './older_nodejs.mjs';
 
 const { VECTORS, SAMPLES } = process.env;
 const web = new URL('../../../node/web/', import.meta.url);
