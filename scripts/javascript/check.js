@@ -2,13 +2,13 @@
 // Files in exempt.txt and in a folder `vendor` are left out, but no file may be in an import circle.
 // Exits with 1 if anything is found.
 import { readdirSync, readFileSync } from 'node:fs';
-import { fileURLToPath } from 'node:url';
+import { join } from 'node:path';
 import { ESLint } from 'eslint';
-import ts from 'typescript';
+import { API, formatDiagnostics } from 'typescript/sync';
 import { importCircles } from './import_circles.js';
 
 /** @param {string} name */
-const beside = (name) => fileURLToPath(new URL(name, import.meta.url));
+const beside = (name) => join(import.meta.dirname, name);
 
 /**
  * The files below a folder, without git: a source archive has no repository.
@@ -40,12 +40,11 @@ async function styleErrors(files) {
  * @param {string[]} files
  */
 function typeErrors(files) {
-  const { config } = ts.readConfigFile(beside('tsconfig.json'), ts.sys.readFile);
-  const { options, errors } = ts.convertCompilerOptionsFromJson(config.compilerOptions, beside('.'));
-  const program = ts.createProgram(files, { ...options, typeRoots: [beside('node_modules/@types')], types: ['node'] });
-  const found = files.map((path) => program.getSourceFile(path))
-    .flatMap((file) => [...program.getSyntacticDiagnostics(file), ...program.getSemanticDiagnostics(file)]);
-  return ts.formatDiagnostics([...errors, ...program.getOptionsDiagnostics(), ...found], ts.createCompilerHost(options));
+  using typescript = new API();
+  const { options, errors } = typescript.parseConfigFile(beside('tsconfig.json'));
+  using program = typescript.createProgram(files, options);
+  const found = files.flatMap((path) => [...program.getSyntacticDiagnostics(path), ...program.getSemanticDiagnostics(path)]);
+  return formatDiagnostics([...errors, ...program.getProgramDiagnostics(), ...found], typescript);
 }
 
 const own = ownFiles();

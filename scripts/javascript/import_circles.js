@@ -1,17 +1,19 @@
 // Finds modules that import each other, directly or through others, also with `import()`.
-import { readFileSync } from 'node:fs';
 import { posix } from 'node:path';
-import ts from 'typescript';
+import { isStringLiteralLikeNode, NodeFlags } from 'typescript/ast';
+import { API } from 'typescript/sync';
 
 /**
  * The files that one imports by a relative path. Imports in comments, which only name types, do not count.
+ * @param {API} typescript
  * @param {string} path
  */
-function importsOf(path) {
-  const { importedFiles } = ts.preProcessFile(readFileSync(path, 'utf8'), true, true);
-  return importedFiles
-    .filter(({ fileName }) => fileName.startsWith('.'))
-    .map(({ fileName }) => posix.join(posix.dirname(path), fileName));
+function importsOf(typescript, path) {
+  using parsed = typescript.createSourceFileFromFile(path);
+  return parsed.sourceFile.imports
+    .filter(isStringLiteralLikeNode)
+    .filter(({ flags, text }) => !(flags & NodeFlags.JSDoc) && text.startsWith('.'))
+    .map(({ text }) => posix.join(posix.dirname(path), text));
 }
 
 /**
@@ -19,6 +21,7 @@ function importsOf(path) {
  * @param {string[]} files
  */
 export function importCircles(files) {
+  using typescript = new API();
   const unvisited = new Set(files);
   /** @type {string[]} */
   const circles = [];
@@ -28,7 +31,7 @@ export function importCircles(files) {
     if (importers.includes(path)) {
       circles.push(`import circle: ${[...importers.slice(importers.indexOf(path)), path].join(' -> ')}\n`);
     } else if (unvisited.delete(path)) {
-      for (const imported of new Set(importsOf(path))) visit(imported, [...importers, path]);
+      for (const imported of new Set(importsOf(typescript, path))) visit(imported, [...importers, path]);
     }
   }
 

@@ -48,6 +48,8 @@ def test_an_import_circle_is_named_also_through_a_late_import_and_an_exempt_file
         "node/web/js/bytes.js": "export const late = () => import('./fresh.js');\n",
         "node/web/js/fresh.js": "export * from './bytes.js';\n/** @typedef {import('./typed.js').Name} Name */\n",
         "node/web/js/typed.js": "export * from './fresh.js';\n/** @typedef {string} Name */\n",
+        "node/web/js/named.js": "/** @import { Name } from './user.js' */\n/** @type {Name} */\nexport const a = '';\n",
+        "node/web/js/user.js": "export * from './named.js';\n/** @typedef {string} Name */\n",
     }
 
     done = check(tmp_path, contents)
