@@ -1,9 +1,6 @@
 // A hospital's EHR for tests: Medplum's FHIR router and store, behind HTTP on loopback. Usage: node ehr.mjs PORT
 // Medplum reads, writes, deletes and searches. Only the listener, the largest page and the link to the next one are ours.
-import { Buffer } from 'node:buffer';
 import { createServer } from 'node:http';
-import process from 'node:process';
-import { URL } from 'node:url';
 import { getStatus, indexSearchParameterBundle, indexStructureDefinitionBundle } from '@medplum/core';
 import { readJson } from '@medplum/definitions';
 import { FhirRouter, MemoryRepository } from '@medplum/fhir-router';
