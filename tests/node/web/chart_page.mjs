@@ -5,14 +5,15 @@ import { readChart } from './chart_reader.mjs';
 
 export { NOW, openChart } from './chart_reader.mjs';
 
-/** The selectors of the real style sheets that hide and show things on a laptop's `screen`, or in `print`. jsdom cannot parse these sheets. */
+const sheet = new document.defaultView.CSSStyleSheet();
+sheet.replaceSync(['style.css', 'styles/chart.css'].map((name) => readFileSync(new URL(`../../../node/web/${name}`, import.meta.url), 'utf8')).join('\n'));
+
+/** The selectors of the real style sheets that hide and show things on a laptop's `screen`, or in `print`. */
 function rulesOf(medium) {
-  const sheets = ['style.css', 'styles/chart.css'].map((name) => readFileSync(new URL(`../../../node/web/${name}`, import.meta.url), 'utf8')).join('\n');
   const other = medium === 'print' ? /screen|max-width/ : /print|max-width/;
-  const applying = sheets.replace(/\/\*.*?\*\//gs, '')
-    .replace(/@media([^{]*)\{((?:[^{}]*\{[^{}]*\})*)\s*\}/g, (_, media, inner) => (media.split(',').every((each) => other.test(each)) ? '' : inner));
-  const rules = [...applying.matchAll(/([^{}]+)\{([^{}]*)\}/g)];
-  const selector = (pattern) => rules.filter(([, , body]) => pattern.test(body)).map(([, head]) => head.trim().replace('::details-content', '')).filter((each) => !each.includes('::')).join(', ');
+  const applies = (media) => [...media].some((query) => !other.test(query));
+  const rules = [...sheet.cssRules].flatMap((rule) => (rule.media && applies(rule.media) ? [...rule.cssRules] : [rule])).filter((rule) => rule.style);
+  const selector = (pattern) => rules.filter(({ style }) => pattern.test(style.cssText)).map(({ selectorText }) => selectorText.replace('::details-content', '')).filter((each) => !each.includes('::')).join(', ');
   return { hides: selector(/display: none/), forces: selector(/display: (?!none)[\w-]+ !important/), unfolds: selector(/content-visibility: visible/) };
 }
 
