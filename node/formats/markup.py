@@ -38,6 +38,10 @@ def _unescape(text: str) -> str:
 
 
 class _TextCollector(HTMLParser):
+    # In XML, a ``title`` or a ``textarea`` has elements too. HTML would take them for its text.
+    CDATA_CONTENT_ELEMENTS = ("script", "style")
+    RCDATA_CONTENT_ELEMENTS = ()
+
     def __init__(self) -> None:
         super().__init__()
         self.text: list[str] = []
@@ -63,6 +67,8 @@ class _TextCollector(HTMLParser):
 
     @override
     def handle_comment(self, data: str) -> None:
+        if data.startswith("["):  # Word's <![endif]> ends the bullet of a list.
+            self.text.append("\n")
         self.asides[data] = None
 
     @override

@@ -90,7 +90,7 @@ def parse_time(text: str, zone: str = "") -> Hl7Time:
         moment = datetime.fromisoformat(f"{whole[:8]}T{whole[8:]}{zone}")
     except ValueError:
         return Hl7Time()
-    if moment.year not in _YEARS:
+    if moment.year not in _YEARS or whole[8:10] == "24":  # HL7 has no such hour.
         return Hl7Time()
     written = moment.isoformat()
     seconds = int((moment if zone else moment.replace(tzinfo=UTC)).timestamp())

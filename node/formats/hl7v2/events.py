@@ -227,7 +227,7 @@ def _instant(text: str, sent: str, time_of_day: str = "") -> datetime | None:
             of_header = _TIME.match(sent)
             zone = found[2] or (of_header and of_header[2]) or ""
             moment = datetime.fromisoformat(f"{digits[:8]}T{digits[8:]}{zone}")
-            return moment if moment.year in _YEARS else None
+            return moment if moment.year in _YEARS and digits[8:10] != "24" else None
     return None
 
 
