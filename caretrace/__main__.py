@@ -5,12 +5,14 @@ import sys
 from importlib import import_module
 from pathlib import Path
 
+from caretrace.paths import is_dir
+
 _INSTALLATION = str(Path(__file__).parents[1])
 
 
 def main() -> None:
     """Run the command line. Our top-level packages have common names, so they must come before the user's."""
-    if not Path(_INSTALLATION, "cli", "offline").is_dir():
+    if not is_dir(Path(_INSTALLATION, "cli", "offline")):
         sys.exit("caretrace-client has no commands: install the whole package instead")
     if users_paths := os.environ.get("PYTHONPATH"):
         # Nodes and gateways are child processes.

@@ -21,6 +21,7 @@ from caretrace.client.session import Session
 from caretrace.client.sessions import SessionFactory
 from caretrace.client.wallet import Wallet
 from caretrace.operations.node import STATUS
+from caretrace.paths import exists
 
 __all__ = ["Network", "running_network"]
 
@@ -146,7 +147,7 @@ def running_network(
             started = _testnet(folder, "up", *options)
             yield Network(folder, Wallet(folder / "wallet"), tuple(node["name"] for node in started["nodes"]))
         finally:
-            if (folder / "testnet.json").exists():
+            if exists(folder / "testnet.json"):
                 _testnet(folder, "down")
 
 

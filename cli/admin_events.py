@@ -12,6 +12,7 @@ from click.core import ParameterSource
 from caretrace.client.errors import CareTraceError
 from caretrace.client.session import Session
 from caretrace.keys.private_file import user_name_of_uid
+from caretrace.paths import exists, glob
 from cli.command import CommandResult, TerminalFeedback
 from cli.home import run_as_home_owner
 from cli.local_gateway import LocalGateway
@@ -68,7 +69,7 @@ def _fingerprint(home: Home, command: str) -> dict[str, str]:
     settings = fingerprint_settings(home.config_file)
     with suppress(OSError):  # Then no command can create keys there either.
         # No setting names the keys for the EHR.
-        settings |= {f"keys/{file.name}": "exists" for file in home.ehr_key_file.parent.glob("source*.pem")}
+        settings |= {f"keys/{file.name}": "exists" for file in glob(home.ehr_key_file.parent, "source*.pem")}
     if command == "setup":
         with suppress(CareTraceError, ConfigError, OSError):  # Then setup cannot change the gateway either.
             gateway = LocalGateway(*home_and_service(home.path), node_socket=Path())
@@ -103,7 +104,7 @@ def _login_user() -> str:
 def _save(home: Home, change: AdminChange) -> None:
     try:
         # Officers may prepare a transaction on a machine without a node.
-        if home.config_file.exists():
+        if exists(home.config_file):
             with run_as_home_owner(home.path):
                 save_admin_change(home, change)
     except OSError as error:

@@ -39,6 +39,7 @@ from caretrace.client.code_names import code_named
 from caretrace.client.errors import CareTraceError, Exit, coded_error_types
 from caretrace.client.feedback import Feedback
 from caretrace.keys.private_file import user_name_of_uid
+from caretrace.paths import is_dir
 from caretrace.protocol.codes import ROLES
 from caretrace.text import decode_ascii_values
 from cli.layout import (
@@ -521,7 +522,7 @@ def _failure(error: OSError) -> CareTraceError:
     path = Path(os.fsdecode(error.filename)) if isinstance(error.filename, str | bytes) else None
     if isinstance(error, FileNotFoundError) and path:
         # Files are first written under a temporary name, which would confuse the user.
-        what = f"file {path}" if path.parent.is_dir() else f"folder {path.parent}"
+        what = f"file {path}" if is_dir(path.parent) else f"folder {path.parent}"
         return CareTraceError("file.not_found", f"there is no {what}")
     hint = "free some space on that disk, then run the command again" if error.errno in _DISK_FULL else None
     if isinstance(error, PermissionError) and path:

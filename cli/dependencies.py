@@ -7,6 +7,8 @@ from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 from typing import NamedTuple
 
+from caretrace.paths import is_file
+
 LOCKS = (Path(__file__).parents[1] / "requirements" / "runtime.txt", Path(sys.prefix, "share/caretrace/runtime.txt"))
 """Where the tested versions are in a clone, and in an installation."""
 _PIN = re.compile(r"^([\w.-]+)(?:\[.*?\])?==(\S+)", re.MULTILINE)
@@ -22,7 +24,7 @@ class VersionDifference(NamedTuple):
 
 def find_untested_dependencies() -> list[VersionDifference] | None:
     """Return the dependencies that differ; None if this installation does not have the tested versions' list."""
-    lock = next(filter(Path.is_file, LOCKS), None)
+    lock = next(filter(is_file, LOCKS), None)
     if lock is None:
         return None
     found = []

@@ -26,6 +26,7 @@ from caretrace.hosts import is_loopback
 from caretrace.keys.hardware_token import TokenError, TokenKey, TokenUri, is_token_uri
 from caretrace.keys.keyfile import KeyFile, create_key_file, ensure_organisation_key, load_key_file, new_node_keys
 from caretrace.keys.private_file import sync_folder, user_name_of_uid, write_private
+from caretrace.paths import exists, glob, is_dir
 from caretrace.protocol.codec import MemberName
 from cli.settings_file import with_settings
 from node.settings.config import format_multiaddr, parse_config, parse_multiaddr
@@ -148,7 +149,7 @@ def run_as_home_owner(home: Path) -> Iterator[None]:
 def drop_root_to_write_backups(home: Path, folder: Path) -> Iterator[None]:
     """Write backups as the home's owner if that user makes them, whose next backup must read root's."""
     owner = home.stat().st_uid
-    if folder.is_dir() and all(path.lstat().st_uid == owner for path in (folder, *folder.glob("sets/*"))):
+    if is_dir(folder) and all(path.lstat().st_uid == owner for path in (folder, *glob(folder, "sets/*"))):
         with run_as_home_owner(home):
             yield
     else:
@@ -251,7 +252,7 @@ def create_home(settings: NewHomeSettings) -> MemberCard:
             ensure_organisation_key(place, lambda: settings.organisation_passphrase)
         if is_new_file:
             undo.callback(place.unlink)
-        undo.callback(_remove_home, home, keep_folder=home.path.exists())
+        undo.callback(_remove_home, home, keep_folder=exists(home.path))
         organisation = load_key_file(place).public["organisation"]
         node_keys = new_node_keys(settings.token)
         home.path.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -266,7 +267,7 @@ def create_home(settings: NewHomeSettings) -> MemberCard:
 
 def is_key_at_hand(organisation_key: Path) -> bool:
     """Tell whether an organisation key's file exists, or a token is named for it."""
-    return is_token_uri(organisation_key) or organisation_key.exists()
+    return is_token_uri(organisation_key) or exists(organisation_key)
 
 
 def card_path_beside_key(organisation_key: Path) -> Path:
@@ -337,7 +338,7 @@ def listen_addresses_for(host: str, port: int) -> tuple[str, ...]:
 def update_card_addresses(home: Home, addresses: tuple[str, ...]) -> None:
     """Write a node's new address to the cards that its home has."""
     for path in (home.card_file, home.next_card_file):
-        if path.exists():
+        if exists(path):
             card = msgspec.structs.replace(load_card(path), addresses=addresses)
             write_private(path, _card_text(card), replace=True)
 
@@ -380,7 +381,7 @@ def _remove_home(home: Home, *, keep_folder: bool) -> None:
 
 
 def _check_places(home: Path, organisation_key: Path, *, is_kept: bool) -> None:
-    if home.exists() and (not home.is_dir() or any(home.iterdir())):
+    if exists(home) and (not is_dir(home) or any(home.iterdir())):
         raise CareTraceError("home.exists", f"{home} exists and is not empty", hint="another folder: --home DIR")
     if is_token_uri(organisation_key):
         return
@@ -390,7 +391,7 @@ def _check_places(home: Path, organisation_key: Path, *, is_kept: bool) -> None:
             "store the organisation's key outside the home, so that nobody who steals the node gets it",
             hint="--organisation-key FILE",
         )
-    if organisation_key.exists() and not is_kept:
+    if exists(organisation_key) and not is_kept:
         raise CareTraceError("keyfile.exists", f"{organisation_key} already exists; keys are never overwritten")
 
 
@@ -421,7 +422,7 @@ def install_rotated_node_keys(home: Home, new_keys: KeyFile) -> None:
     """
     save_rotated_public_keys(home, new_keys.public)
     with run_as_home_owner(home.path):
-        if home.card_file.exists():
+        if exists(home.card_file):
             write_card_with_keys(home, new_keys, home.card_file)
         new_keys.path.replace(home.key_file)
         sync_folder(home.key_file.parent)

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.paths import is_file
 from cli.options import ENCODING_HINT
 from node.formats.xlsx import WorkbookError, is_workbook, sheets_including_hidden_rows, visible_files
 from node.hospital.access_log.ingest import (
@@ -44,7 +45,7 @@ def files_in(path: Path) -> list[Path]:
 
 def digest_of(file: Path) -> bytes:
     """Return a file's SHA-256. A pipe can be read only once, so it gets random bytes and always counts as new."""
-    if not file.is_file():
+    if not is_file(file):
         return secrets.token_bytes()
     with file.open("rb") as opened:
         return file_digest(opened, "sha256").digest()

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import NodeClient
 from caretrace.keys.keyfile import KeyFileError
+from caretrace.paths import exists
 from caretrace.protocol.epochs import EpochError
 from cli.backup_bucket import open_backup_bucket
 from cli.command import CommandResult
@@ -138,7 +139,7 @@ class LedgerBackup:
     def _is_on_own_disk(self) -> bool:
         home = self._home
         folders = [home.path, home.resolve(self._config.data), *required_writable_folders(home, self._config).values()]
-        return self._backups.folder.stat().st_dev in {folder.stat().st_dev for folder in folders if folder.exists()}
+        return self._backups.folder.stat().st_dev in {folder.stat().st_dev for folder in folders if exists(folder)}
 
     def _extend(self, *, uploads: bool) -> tuple[ArchiveCoverage, list[str]]:
         folder = self._backups.folder / ARCHIVE_FOLDER

@@ -26,6 +26,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from caretrace.client.errors import CareTraceError, usage_error
+from caretrace.paths import exists, glob
 from cli.gateway_command import (
     GENERATED_MARK,
     gateway_arguments,
@@ -80,7 +81,7 @@ class LocalGateway:
     @property
     def is_set_up(self) -> bool:
         """Whether commands know how to start it."""
-        return bool(self.service) or self.file.exists() or self._script.exists()
+        return bool(self.service) or exists(self.file) or exists(self._script)
 
     @property
     def listen_address(self) -> tuple[str, int]:
@@ -115,7 +116,7 @@ class LocalGateway:
         if self.is_listening():
             detail = f"a process that CareTrace has not started listens on port {self.listen_address[1]}"
             raise CareTraceError("service.failed", detail, hint="stop it, then: caretrace start --background")
-        config = ["--config", str(self.file)] if self.file.exists() else []
+        config = ["--config", str(self.file)] if exists(self.file) else []
         self.background.restart(["gateway", *config, *gateway_arguments(self._command)])
 
     def save(self, **settings: object) -> None:
@@ -161,7 +162,7 @@ class LocalGateway:
 
     @property
     def _text(self) -> str:
-        return self.file.read_text("utf-8-sig") if self.file.exists() else self._first_text
+        return self.file.read_text("utf-8-sig") if exists(self.file) else self._first_text
 
     @property
     def _command(self) -> str:
@@ -206,7 +207,7 @@ class LocalGateway:
         wanted = replace(self.config, **{"proxies": found.proxies, **changes})
         if self._file_named_by(usual) and found == wanted:
             return usual
-        for other in sorted(service.drop_in(_DROP_IN).parent.glob("*.conf")):
+        for other in sorted(glob(service.drop_in(_DROP_IN).parent, "*.conf")):
             if other.name > _DROP_IN and SystemdService(GATEWAY, _read(other)).setting("ExecStart="):
                 hint = f"move its options to that file, and add --config {self.file}"
                 raise usage_error(f"the command in {other} would override {self.file}", hint)
@@ -239,7 +240,7 @@ class LocalGateway:
         text = f"exec 9<>{pid_file}\nflock -n 9 || {{ echo 'the gateway runs already' >&2; exit 1; }}\n"
         text += f"echo $$ >{pid_file}\n"
         mode = 0o600
-        if self._script.exists():
+        if exists(self._script):
             text = without_generated_command(_read(self._script))
             mode = self._script.stat().st_mode
         text += f"exec caretrace gateway --config {shlex.quote(str(self.file.absolute()))}\n"
@@ -248,7 +249,7 @@ class LocalGateway:
 
 
 def _read(file: Path) -> str:
-    return file.read_text("utf-8") if file.exists() else ""
+    return file.read_text("utf-8") if exists(file) else ""
 
 
 def _command_without_drop_in(service: SystemdService) -> str:

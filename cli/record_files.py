@@ -8,6 +8,7 @@ from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.many_reads import Result
 from caretrace.client.media_types import BEGINNING_BYTES, choose_suffix
 from caretrace.keys.private_file import write_private
+from caretrace.paths import exists
 from caretrace.protocol.ids import IdKind
 
 NAMES_FILE = "names.txt"
@@ -75,7 +76,7 @@ def list_file_names(folder: Path, files: Iterable[RecordFile]) -> None:
         is_ours = bool(tab) and file.startswith(IdKind.RECORD.prefix)
         return not is_ours or (file in present and file not in named)
 
-    earlier = path.read_bytes().splitlines() if path.exists() else []
+    earlier = path.read_bytes().splitlines() if exists(path) else []
     lines = [*filter(is_kept, earlier), *(f"{file}\t{name}".encode() for file, name in named.items())]
     if lines != earlier:
         write_private(path, b"".join(line + b"\n" for line in lines), replace=True, is_durable=False)

@@ -15,6 +15,7 @@ from pathlib import Path
 from caretrace.client.errors import CareTraceError
 from caretrace.client.locator import path_from_environment, pid_holding_lock
 from caretrace.keys.keyfile import KeyFile, KeyFileError, load_key_file
+from caretrace.paths import exists, is_file
 from cli.home import start_with_pid_file, stop_by_pid_file
 from cli.passphrases import CliPassphraseSource
 from cli.session import resolve_home
@@ -169,7 +170,7 @@ class BackgroundProcess:
         return self._noted()[1:]
 
     def _noted(self) -> list[str]:
-        return shlex.split(self._note.read_text("utf-8")) if self._note.exists() else []
+        return shlex.split(self._note.read_text("utf-8")) if exists(self._note) else []
 
     @property
     def _note(self) -> Path:
@@ -237,7 +238,7 @@ def find_stored_passphrase(home: Home, keys: KeyFile | None = None) -> CliPassph
         keys = keys or load_key_file(home.key_file)
         for file in stored_passphrase_files(home) if keys.is_sealed else ():
             with suppress(CareTraceError, KeyFileError, OSError):
-                if file.is_file() and CliPassphraseSource(file).open(keys, "the node"):
+                if is_file(file) and CliPassphraseSource(file).open(keys, "the node"):
                     return CliPassphraseSource(file)
     return None
 

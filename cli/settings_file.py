@@ -5,6 +5,7 @@ from pathlib import Path
 
 from caretrace.client.errors import CareTraceError
 from caretrace.keys.private_file import write_private
+from caretrace.paths import is_file
 from node.settings.changes import SettingPath as SettingPath  # noqa: PLC0414
 from node.settings.changes import edit_settings
 
@@ -23,7 +24,7 @@ def with_settings(text: str, values: Mapping[SettingPath, object]) -> str:
 
 def write_if_changed(file: Path, content: bytes) -> bool:
     """Replace a private file unless it has this content, so that its time is that of its last change."""
-    if file.is_file() and file.read_bytes() == content:
+    if is_file(file) and file.read_bytes() == content:
         return False
     write_private(file, content, replace=True)
     return True

@@ -21,6 +21,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from zlib import crc32
 
+from caretrace.paths import exists
 from storage.database import DISK_ERRORS, DiskFailedError
 from storage.files import rename_durably
 
@@ -45,7 +46,7 @@ class PendingTransactionLog:
             OSError: the disk fails.
         """
         self._path = path
-        data = path.read_bytes() if path.exists() else b""
+        data = path.read_bytes() if exists(path) else b""
         frames = list(_decode(data))
         self.envelopes = dict(frames)
         self.skipped_bytes = len(data) - sum(_HEAD_BYTES + len(envelope) for _, envelope in frames)

@@ -37,6 +37,7 @@ from typing import Any, Self
 import plyvel
 
 from caretrace.merkle import list_tree
+from caretrace.paths import exists, glob, is_file
 
 if list_tree.IS_COMPILED:
     from caretrace.merkle import compiled
@@ -450,7 +451,7 @@ def opened_copy(path: Path) -> Iterator[Database]:
             copy = Path(folder, file.name)
             if file.suffix == ".ldb":
                 copy.symlink_to(file.absolute())
-            elif file.is_file() and file.name != "LOCK" and file.stem != "state":  # Not ``storage.tree_files``.
+            elif is_file(file) and file.name != "LOCK" and file.stem != "state":  # Not ``storage.tree_files``.
                 shutil.copyfile(file, copy)
         database = Database.open(Path(folder))
         try:
@@ -536,15 +537,15 @@ def check_before_open(folder: Path) -> None:
         LevelDbFileDamagedError: names the file.
     """
     current = folder / "CURRENT"
-    if not current.exists():
+    if not exists(current):
         # LevelDB creates CURRENT before the first log. If it was lost, LevelDB would start an empty database.
-        if any(folder.glob("*.log")) or any(folder.glob("*.ldb")):
+        if any(glob(folder, "*.log")) or any(glob(folder, "*.ldb")):
             raise LevelDbFileDamagedError("CURRENT is gone")
         return
     named = current.read_bytes()
-    if not _MANIFEST.match(named) or not (folder / named.decode().strip()).exists():
+    if not _MANIFEST.match(named) or not exists(folder / named.decode().strip()):
         raise LevelDbFileDamagedError("CURRENT does not name a manifest")
-    logs = sorted(folder.glob("*.log"))
+    logs = sorted(glob(folder, "*.log"))
     if not logs:
         raise LevelDbFileDamagedError("the log is gone")
     for log in [folder / named.decode().strip(), *logs]:
@@ -583,7 +584,7 @@ def check_wal_and_manifest(folder: Path) -> None:
         LevelDbFileDamagedError: names the file.
     """
     check_before_open(folder)
-    for path in sorted([*folder.glob("*.log"), *folder.glob("MANIFEST-*")]):
+    for path in sorted([*glob(folder, "*.log"), *glob(folder, "MANIFEST-*")]):
         _check_log(path.name, _read_file(path))
 
 
@@ -599,7 +600,7 @@ def check_sstables(folder: Path, names: Iterable[str]) -> None:
         path = folder / name
         data = _read_file(path)
         # The open database may have merged this table into others in the meantime.
-        if data or path.exists():
+        if data or exists(path):
             _check_table(name, data)
 
 

@@ -24,6 +24,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from caretrace.keys.private_file import sync_folder
+from caretrace.paths import exists, glob, is_dir
 
 LEDGER_FOLDER = "ledger"
 QUARANTINES_MAX = 4
@@ -76,7 +77,7 @@ def mark_votes_lost(data: Path, node_key: bytes, why: str) -> None:
 
 def are_votes_lost(data: Path, node_key: bytes) -> bool:
     """Tell whether a key's earlier votes are recorded as unknown."""
-    return _lost_marker(data, node_key).exists()
+    return exists(_lost_marker(data, node_key))
 
 
 def why_votes_are_lost(data: Path, node_key: bytes) -> str:
@@ -119,7 +120,7 @@ def move_to_quarantine(ledger: Path, name: str, why: str, votes: str) -> Path:
     make_folder(place)
     _write(place / _VOTES, votes)
     _write(place / _WHY, why)
-    if ledger.exists():
+    if exists(ledger):
         rename_durably(ledger, place / ledger.name)
     ledger_created_marker_file(ledger).unlink(missing_ok=True)
     sync_folder(ledger.parent)
@@ -129,21 +130,21 @@ def move_to_quarantine(ledger: Path, name: str, why: str, votes: str) -> Path:
 def quarantined_ledgers(ledger: Path) -> tuple[QuarantinedLedger, ...]:
     """Return the ledgers in quarantine, oldest first."""
     folder = ledger.with_name("quarantine")
-    places = sorted(place for place in folder.iterdir() if place.is_dir()) if folder.is_dir() else []
+    places = sorted(place for place in folder.iterdir() if is_dir(place)) if is_dir(folder) else []
     return tuple(QuarantinedLedger(place.name, _read(place / _WHY), _read(place / _VOTES)) for place in places)
 
 
 def quarantined_ledger_folders(ledger: Path) -> list[Path]:
     """Return the folders of the ledgers in quarantine. A ledger that was lost has none."""
-    return sorted(ledger.with_name("quarantine").glob(f"*/{ledger.name}"))
+    return sorted(glob(ledger.with_name("quarantine"), f"*/{ledger.name}"))
 
 
 def replace_ledger_with_snapshot(ledger: Path) -> None:
     """Replace the ledger by the fetched snapshot. The old one is kept until its history is stored again."""
-    if ledger.exists():
+    if exists(ledger):
         place = ledger.with_name(f"{ledger.name}.before")
         number = 1
-        while place.exists():
+        while exists(place):
             number += 1
             place = ledger.with_name(f"{ledger.name}.before-{number}")
         rename_durably(ledger, place)
@@ -153,7 +154,7 @@ def replace_ledger_with_snapshot(ledger: Path) -> None:
 def replaced_ledger_folders(ledger: Path) -> list[Path]:
     """Return the folders of the ledgers that snapshots have replaced, but no copy that an operator has named alike."""
     name = re.compile(rf"{re.escape(ledger.name)}\.before(-[0-9]{{1,3}})?")
-    return sorted(folder for folder in ledger.parent.glob("*") if name.fullmatch(folder.name))
+    return sorted(folder for folder in glob(ledger.parent, "*") if name.fullmatch(folder.name))
 
 
 def remove_replaced_ledger(folder: Path) -> None:
@@ -164,7 +165,7 @@ def remove_replaced_ledger(folder: Path) -> None:
 
 def finish_removal(data: Path) -> None:
     """Remove the rest of a replaced ledger, if its removal has begun."""
-    if (data / _REMOVING).exists():
+    if exists(data / _REMOVING):
         shutil.rmtree(data / _REMOVING)
 
 
@@ -189,7 +190,7 @@ def _read(path: Path) -> str:
 
 def make_folder(folder: Path, mode: int = 0o700) -> None:
     """Create a folder and its parents so that they still exist after a crash."""
-    if not folder.is_dir():
+    if not is_dir(folder):
         make_folder(folder.parent, mode)
         folder.mkdir(mode=mode, exist_ok=True)
         sync_folder(folder.parent)

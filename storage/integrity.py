@@ -21,6 +21,7 @@ import msgspec
 from msgspec import structs
 
 from caretrace.merkle import list_tree
+from caretrace.paths import exists, glob
 from caretrace.protocol.block import OUTCOME, Header, Outcome
 from caretrace.protocol.codec import DecodeError, encode
 from caretrace.protocol.epochs import LINK
@@ -132,7 +133,7 @@ def verify_folder(
 
 def _compared_with_votes(report: LedgerIntegrityReport, data: Path) -> LedgerIntegrityReport:
     """Check whether the last blocks were lost. No block shows this, but a vote log beside the ledger does."""
-    for votes in sorted(data.glob("votes*.log")):
+    for votes in sorted(glob(data, "votes*.log")):
         file = os.open(votes, os.O_RDONLY | os.O_CLOEXEC)
         try:
             VoteLog(votes, None, file, report.to_height)
@@ -221,7 +222,7 @@ def _check_logs(path: Path) -> None:
 
 def _check_mark(path: Path, genesis: Genesis) -> None:
     created = ledger_created_marker_file(path)  # A copy of the ledger folder alone has no such file.
-    if created.exists() and created.read_bytes() != genesis.chain_id.hex().encode() + b"\n":
+    if exists(created) and created.read_bytes() != genesis.chain_id.hex().encode() + b"\n":
         raise DatabaseCorruptError(created.name, "it does not name the network of the ledger")
 
 

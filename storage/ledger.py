@@ -31,6 +31,7 @@ from typing import Any, Self
 
 from caretrace.merkle.list_tree import EMPTY_ROOT, HASH_BYTES, Frontier, leaf_hash
 from caretrace.merkle.state_tree import SPLITS_SINCE, StateTree, entry_leaves
+from caretrace.paths import exists
 from caretrace.protocol.block import (
     OUTCOME,
     Certificate,
@@ -503,9 +504,9 @@ def _open_database(path: Path, genesis: Genesis, genesis_state: Mapping[bytes, b
     """
     created = ledger_created_marker_file(path)
     make_folder(path.parent)
-    database = Database.open(path, create=not created.exists())
+    database = Database.open(path, create=not exists(created))
     try:
-        if not created.exists():
+        if not exists(created):
             if database.get(META + b"format") is None:
                 _begin(database, genesis, genesis_state)
             mark_created(path, genesis.chain_id.hex())

@@ -20,6 +20,7 @@ import msgspec
 from caretrace.merkle import list_tree
 from caretrace.merkle.list_tree import HASH_BYTES, PATH_HASHES_MAX, Frontier
 from caretrace.merkle.state_tree import SPLITS_SINCE, entry_leaf, part_count, part_digits, part_root, root_of_parts
+from caretrace.paths import exists
 from caretrace.protocol.block import (
     BLOCK_TX_MAX,
     CERTIFICATE_BYTES_MAX,
@@ -383,7 +384,7 @@ class IncomingSnapshot:
 
 def is_snapshot_complete(path: Path, genesis: Genesis) -> bool:
     """Tell whether the folder contains a complete ledger of this network. A damaged folder is removed."""
-    if not path.exists():
+    if not exists(path):
         return False
     try:
         with closing(Database.open(path)) as database:

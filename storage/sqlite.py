@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
+from caretrace.paths import exists
 from storage.files import make_folder
 from storage.journal import is_recorded
 from storage.recorded_sqlite import RecordedConnection, schema_versions
@@ -59,7 +60,7 @@ class FileSchema:
             FileDamagedError, FileTooNewError: the file is left as it is.
         """
         # Never open an existing file beside SQLite: closing it would release the locks of this process.
-        if not path.exists():
+        if not exists(path):
             make_folder(path.parent)
             os.close(os.open(path, os.O_CREAT | os.O_RDWR, 0o600))
         factory = RecordedConnection if self.is_journaled and is_recorded(path) else sqlite3.Connection
@@ -86,7 +87,7 @@ class FileSchema:
         Unless the file ``is_changing``, this also works on a read-only disk.
         """
         # SQLite creates two files beside the database, unless it is told that nobody writes.
-        how = "mode=ro" if is_changing or Path(f"{path}-wal").exists() else "immutable=1"
+        how = "mode=ro" if is_changing or exists(Path(f"{path}-wal")) else "immutable=1"
         uri = f"{path.resolve().as_uri()}?{how}"
         with _checked(sqlite3.connect(uri, timeout=BUSY_S, check_same_thread=False, uri=True), path) as connection:
             self._version(connection, path)

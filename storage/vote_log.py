@@ -33,6 +33,7 @@ from zlib import crc32
 
 import msgspec
 
+from caretrace.paths import exists
 from caretrace.protocol.codec import encode
 from storage.files import make_folder, rename_durably
 
@@ -133,7 +134,7 @@ class VoteLog:
             VoteLogError: the promises are not known. The subclass gives the reason.
             OSError: the disk fails.
         """
-        if not path.exists():
+        if not exists(path):
             if must_exist:
                 raise VoteLogLostError(f"{path.name} is gone")
             make_folder(path.parent)

@@ -20,6 +20,7 @@ from caretrace.client.outbox import DROPPED, Outbox, OutboxEntry
 from caretrace.client.receipts import fetch_receipt
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339_from_ms
+from caretrace.paths import glob
 from caretrace.protocol.transaction import is_lasting
 
 _PREFIX = "committed-"
@@ -68,9 +69,9 @@ def _checked(session: Session) -> Outbox:
 
 
 def _folders(outbox: Path) -> Iterator[tuple[int, Path]]:
-    for folder in sorted(outbox.glob(f"{_PREFIX}*")):
+    for folder in sorted(glob(outbox, f"{_PREFIX}*")):
         reopenings = folder.name.removeprefix(_PREFIX)
-        if reopenings.isdecimal() and any(folder.glob("*.call")):
+        if reopenings.isdecimal() and any(glob(folder, "*.call")):
             yield int(reopenings), folder
 
 

@@ -14,6 +14,7 @@ import msgspec
 from caretrace.client.code_names import member_named
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import NodeClient, NodeUrl, parse_node_url
+from caretrace.paths import glob, is_dir
 
 TESTNET_FILE = "testnet.json"
 _TESTNET_BYTES_MAX = 1 << 20
@@ -136,7 +137,7 @@ class NodeAndWalletLocator:
     def _home_of(self, name: str) -> Path:
         if _is_path_or_address(name):
             return Path(name).expanduser()
-        if self.testnet is None and Path(name).is_dir():
+        if self.testnet is None and is_dir(Path(name)):
             return Path(name)
         if self.testnet is None:
             hint = "give the node's address (https://...) or home folder, or --dir with the test network's folder"
@@ -155,7 +156,7 @@ class NodeAndWalletLocator:
             CareTraceError: there is no such node.
         """
         name, path = self.node_home(wallet_home)
-        if not path.is_dir():
+        if not is_dir(path):
             raise CareTraceError(
                 "node.not_reachable",
                 f"there is no home of a node at {path}",
@@ -213,7 +214,7 @@ def _read_testnet(folder: Path, data: bytes) -> Testnet:
 def find_added_homes(folder: Path, founders: Container[str]) -> dict[str, Path]:
     """Return the homes in a test network's folder whose hospitals have joined it later, by name."""
     homes = {}
-    for genesis in sorted(folder.glob("*/genesis.json")):
+    for genesis in sorted(glob(folder, "*/genesis.json")):
         home = genesis.parent
         if home.name in founders:
             continue

@@ -29,6 +29,7 @@ import msgspec
 
 from caretrace.keys.did import encode_did
 from caretrace.keys.private_file import sync_folder, write_private
+from caretrace.paths import glob, is_dir
 from caretrace.protocol.codec import DecodeError, Value
 from caretrace.protocol.consent import Exclude, Grant, Period, at_height
 from caretrace.protocol.people import Delegate, EndDelegation
@@ -111,7 +112,7 @@ class Outbox:
     def entries(self) -> list[OutboxEntry]:
         """Return all transactions, the oldest first."""
         self.unreadable = []
-        return [kept for path in sorted(self.folder.glob("*.call")) if (kept := self._read(path))]
+        return [kept for path in sorted(glob(self.folder, "*.call")) if (kept := self._read(path))]
 
     def add(self, new: OutboxEntry) -> OutboxEntry:
         """Store a transaction durably and return it. If it repeats a stored transaction, return that one instead.
@@ -142,7 +143,7 @@ class Outbox:
 
     def remove_decided_before(self, time_s: float) -> None:
         """Remove the oldest transactions, up to the first that was decided later. The others are not read."""
-        for kept in filter(None, map(self._read, sorted(self.folder.glob("*.call")))):
+        for kept in filter(None, map(self._read, sorted(glob(self.folder, "*.call")))):
             if kept.decided_s >= time_s:
                 return
             self.remove(kept)
@@ -203,7 +204,7 @@ class Outbox:
 
     @contextmanager
     def _locked(self) -> Iterator[None]:
-        if not self.folder.is_dir():
+        if not is_dir(self.folder):
             self.folder.mkdir(mode=0o700, exist_ok=True)
             sync_folder(self.folder.parent)
         descriptor = os.open(self.folder / "lock", os.O_RDWR | os.O_CREAT, 0o600)

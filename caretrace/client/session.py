@@ -45,6 +45,7 @@ from caretrace.operations.ledger import EPOCHS_FILE, GENESIS_FILE
 from caretrace.operations.members import MEMBER, MEMBERS
 from caretrace.operations.node import STATUS
 from caretrace.operations.people import PERSON
+from caretrace.paths import exists
 from caretrace.protocol.epochs import Epochs, load_epochs
 from caretrace.protocol.genesis import Genesis, load_file
 from caretrace.protocol.receipt import Proven, ReceiptError, verify_receipt
@@ -189,7 +190,7 @@ class Session:
     def _successor(self) -> tuple[bytes, bytes] | None:
         """Return the key that may have replaced it already, during ``caretrace key rotate``."""
         path = replacement_key_path(self._asking.file.path)
-        if not path.exists():
+        if not exists(path):
             return None
         key = Key(f"{self._asking.name}, the next", load_key_file(path))
         return key.signing_key, self.open(key)["signing"]

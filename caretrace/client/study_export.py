@@ -64,6 +64,7 @@ from caretrace.clinical.encrypted_extracts import (
 from caretrace.keys.private_file import write_private
 from caretrace.operations.operation import NoQuestion
 from caretrace.operations.study import EXPORT_STEP, EXPORTING_HOSPITALS, STUDIES, STUDY, OneStudy
+from caretrace.paths import exists
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import EXPORT_PAGE, EXPORT_SINCE, PLAIN_PLAN, CohortPulled, PullCohort
 
@@ -397,7 +398,7 @@ def _continued(members: _ExportClient, folder: Path) -> _Plan | None:
 
 def _begin(folder: Path, run: _Run) -> None:
     """Replace the chunks in a folder by the start of a new run."""
-    if folder.exists():
+    if exists(folder):
         shutil.rmtree(folder)
     folder.mkdir(mode=0o700)
     write_private(folder / "run.json", msgspec.json.encode(run), replace=True)
@@ -454,7 +455,7 @@ def _changed(what: str = "a participant has changed their choices") -> CareTrace
 @contextmanager
 def _own_folder(out: Path) -> Iterator[None]:
     """Create the folder if it is missing, and keep other exports out. An empty one is removed again."""
-    is_new = not out.exists()
+    is_new = not exists(out)
     out.mkdir(mode=0o700, parents=True, exist_ok=True)
     descriptor = os.open(out, os.O_RDONLY | os.O_DIRECTORY)
     try:

@@ -51,6 +51,7 @@ from caretrace.clinical.extracts import (
     values_at_paths,
 )
 from caretrace.keys.private_file import write_private
+from caretrace.paths import exists, glob
 
 NOTICE = (
     "These are personal data under pseudonyms. Somebody who knows a patient's history, or who can read the ledger, "
@@ -214,7 +215,7 @@ class StudyExportFolder:
         about["unknown_units"] = sorted(
             name.removeprefix(UNIT_PREFIX) for name in names if name.startswith(UNIT_PREFIX)
         )
-        _write_dictionary(new, [row for table in sorted(new.glob("*.csv")) for row in _describe_columns(table.stem)])
+        _write_dictionary(new, [row for table in sorted(glob(new, "*.csv")) for row in _describe_columns(table.stem)])
         return self._finish(new, pseudonyms, participants, about | {"not_cleaned": []}, about["transactionTime"])
 
     def keep_only(self, participants: Participants, time: str) -> Json:
@@ -223,13 +224,13 @@ class StudyExportFolder:
         kept = [each for each in self._kept.patients if each in participants.remaining]
         allowed = set(kept)
         in_doubt = list[str]()
-        for name in (name for name in _TABLES if (self._folder / name).exists()):
+        for name in (name for name in _TABLES if exists(self._folder / name)):
             with open(new / name, "wb", opener=_private) as file:
                 if not copy_only_patients(self._folder / name, allowed, file):
                     in_doubt.append(name)
-        if (codes := self._folder / "codes.csv").exists():
+        if exists(codes := self._folder / "codes.csv"):
             write_private(new / codes.name, codes.read_bytes(), replace=True)
-        if (dictionary := self._folder / "dictionary.csv").exists():
+        if exists(dictionary := self._folder / "dictionary.csv"):
             # The release that wrote the tables may have had other columns, and other meanings.
             _write_dictionary(new, [row for row in read_rows(dictionary, "meaning") if row[0] != "withdrawn.csv"])
         is_anybody_gone = bool(self._kept.withdrawn) or len(kept) < len(self._kept.patients)
@@ -238,7 +239,7 @@ class StudyExportFolder:
 
     def _new_folder(self) -> Path:
         new = self._work / "tables"
-        if new.exists():
+        if exists(new):
             shutil.rmtree(new)
         self._work.mkdir(mode=0o700, exist_ok=True)
         new.mkdir(mode=0o700)
@@ -253,7 +254,7 @@ class StudyExportFolder:
         withdrawn = {each: since for each, since in (self._kept.withdrawn | gone).items() if each not in present}
         rows = [(each, since, "other" if each in remaining else "withdrawn") for each, since in withdrawn.items()]
         _write_csv(new / "withdrawn.csv", COLUMNS["withdrawn"], rows)
-        counts = {each.stem: count_lines(each) for each in sorted(new.glob("*.ndjson"))}
+        counts = {each.stem: count_lines(each) for each in sorted(glob(new, "*.ndjson"))}
         manifest = {"study": self.study} | about | {
             "withdrawals_checked": time,
             "withdrawals_incomplete": [{"member": name, "cause": why} for name, why in participants.unlisted.items()],
@@ -270,7 +271,7 @@ class StudyExportFolder:
         self._kept = _ExportState(self.study, self._kept.version, pseudonyms, withdrawn, manifest)
         write_private(self._kept_file, to_json(self._kept), replace=True)
         for name in _TABLES:
-            if not (new / name).exists():
+            if not exists(new / name):
                 (self._folder / name).unlink(missing_ok=True)
         for each in list(new.iterdir()):
             each.replace(self._folder / each.name)

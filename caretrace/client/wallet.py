@@ -34,6 +34,7 @@ from caretrace.keys.keyfile import (
     new_secrets,
 )
 from caretrace.keys.private_file import write_private
+from caretrace.paths import exists, glob
 from caretrace.protocol.genesis import Member, load_file
 from caretrace.protocol.signatures import SigningKey
 
@@ -171,7 +172,7 @@ class Wallet:
     def entries(self) -> dict[str, KeyFile | bytes | KeyFileError | DidError]:
         """Return all files in the wallet by name: keys, another person's DID, or why a file cannot be used."""
         found: dict[str, KeyFile | bytes | KeyFileError | DidError] = {}
-        for path in sorted([*self.folder.glob("*.did"), *self.folder.glob("*.key")]):
+        for path in sorted([*glob(self.folder, "*.did"), *glob(self.folder, "*.key")]):
             try:
                 found[path.stem] = load_key_file(path) if path.suffix == ".key" else self._read_petname(path)
             except (KeyFileError, DidError) as error:
@@ -200,16 +201,16 @@ class Wallet:
         _require_name(name)
         for candidate in (f"{name}@{member}", name) if member and "@" not in name else (name,):
             path = self.path_of(candidate)
-            if path.exists():
+            if exists(path):
                 return candidate, load_key_file(path)
-        if self.path_of(name).with_suffix(".did").exists():
+        if exists(self.path_of(name).with_suffix(".did")):
             own = "If you act for them, sign with your own key: --as NAME"
             raise KeyFileMissingError(f"{self.folder} has the DID of {name}, but not their keys. {own}")
         raise KeyFileMissingError(self._missing(name, "*.key"))
 
     def _missing(self, name: str, *patterns: str) -> str:
         """Say that a name is missing, and name a similar one: letter case and umlauts are easily mistyped."""
-        names = {path.stem.casefold(): path.stem for pattern in patterns for path in self.folder.glob(pattern)}
+        names = {path.stem.casefold(): path.stem for pattern in patterns for path in glob(self.folder, pattern)}
         similar = get_close_matches(name.casefold(), names, n=1)
         return f"{self.folder} has no key named {name}" + (f"; did you mean {names[similar[0]]}?" if similar else "")
 
@@ -226,7 +227,7 @@ class Wallet:
         if self.knows_keys(who, member):
             return self.key(who, member).did
         path = self.path_of(who).with_suffix(".did")
-        if not path.exists():
+        if not exists(path):
             raise CareTraceError(
                 "name.not_found",
                 self._missing(who, "*.key", "*.did"),
@@ -236,12 +237,12 @@ class Wallet:
 
     def knows(self, who: str, member: str | None = None) -> bool:
         """Return whether the wallet has this name."""
-        return _is_name(who) and (self.knows_keys(who, member) or self.path_of(who).with_suffix(".did").exists())
+        return _is_name(who) and (self.knows_keys(who, member) or exists(self.path_of(who).with_suffix(".did")))
 
     def knows_keys(self, name: str, member: str | None = None) -> bool:
         """Return whether the wallet has keys with this name."""
-        return self.path_of(name).exists() or bool(
-            member and "@" not in name and self.path_of(f"{name}@{member}").exists()
+        return exists(self.path_of(name)) or bool(
+            member and "@" not in name and exists(self.path_of(f"{name}@{member}"))
         )
 
     def require_free(self, name: str) -> None:

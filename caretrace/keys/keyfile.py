@@ -24,6 +24,7 @@ from nacl.utils import random
 
 from caretrace.keys.hardware_token import TokenKey, TokenUri, ensure_token_key, is_token_uri, load_token_key
 from caretrace.keys.private_file import PrivateFileError, read_private, write_private
+from caretrace.paths import exists
 from caretrace.protocol.signatures import SigningKey, public_key_of
 
 SCHEMA = "caretrace.keyfile/1"
@@ -210,7 +211,7 @@ def ensure_organisation_key(place: Path, passphrase: Callable[[], bytes | None])
     """Create an organisation's or officer's key in a file or a token, unless it is there. Tell whether it is new."""
     if is_token_uri(place):
         return ensure_token_key(TokenUri.parse(str(place)))
-    is_new = not place.exists()
+    is_new = not exists(place)
     if is_new:
         create_key_file(place, "organisation", new_secrets("organisation"), passphrase())
     return is_new

@@ -32,6 +32,7 @@ from pyrage.x25519 import Identity
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.times import rfc3339_from_ms
 from caretrace.keys.keyfile import KeyFile
+from caretrace.paths import exists, is_dir
 from cli.backup_bucket import open_backup_bucket
 from cli.command import CommandGroup, CommandResult
 from cli.home import drop_root_to_write_backups, run_as_home_owner
@@ -176,7 +177,7 @@ def back_up_node(
         # This creates the archive's key, so that the new set has it. It leaves its errors to ``ledger.archive``.
         ledger.prepare_set()
     try:
-        if (require_folder or scheduled) and not folder.is_dir():
+        if (require_folder or scheduled) and not is_dir(folder):
             raise CareTraceError("backup.not_found", f"{folder} is missing", hint="mount its disk, or create it")
         if scheduled or is_configured_folder(place, config, folder):
             # Accepted is a folder that has backups, the home's first one, or a new disk that ``setup backup`` marked.
@@ -231,7 +232,7 @@ def _failure_code(made: CreatedBackup) -> str:
 def _is_on_disk_of_store(folder: Path, home: Home, config: Config) -> bool:
     """A mount point exists also while its disk is not mounted."""
     keys = StorePaths.of(home, config).keys
-    return keys.exists() and folder.stat().st_dev == keys.stat().st_dev
+    return exists(keys) and folder.stat().st_dev == keys.stat().st_dev
 
 
 def _report_backup(made: CreatedBackup, folder: Path, config: Config, repaired: Sequence[str]) -> CommandResult:
@@ -333,7 +334,7 @@ def download_bucket_backups(folder: Path, **options: str | Path | None) -> Comma
     except msgspec.ValidationError:
         example = "s3://backups/north FOLDER --endpoint https://objects.north.example:9000 --region eu-central-1"
         raise usage_error("the bucket, --endpoint or --region is invalid", example) from None
-    if Home(folder).config_file.exists():
+    if exists(Home(folder).config_file):
         raise usage_error(f"{folder} is the home of a node", "use a separate folder for backups")
     backups = BackupFolder(folder)
     with open_backup_bucket(Home(Path.cwd()), settings, "--") as bucket, Progress("fetched", "files") as progress:
@@ -480,7 +481,7 @@ def _check_no_home(folder: Path, home: Home, config: Config) -> None:
         CareTraceError: the folder is a home, or has the vault of ``home``.
     """
     vault = [home.resolve(config.vault).resolve()] if isinstance(config.vault, str) else []
-    if Home(folder).config_file.exists() or (folder / "vault").resolve() in vault:
+    if exists(Home(folder).config_file) or (folder / "vault").resolve() in vault:
         raise usage_error(
             f"{folder} has the vault of a node", "use a separate folder for backups, ideally on another disk"
         )

@@ -9,6 +9,7 @@ from click.core import ParameterSource
 from caretrace.client.errors import usage_error
 from caretrace.client.wallet import load_organisation_key
 from caretrace.keys.hardware_token import TokenUri, is_token_uri
+from caretrace.paths import exists
 from cli.command import CliCommand, CommandResult, wants_json
 from cli.home import (
     ABOUT_RETENTION,
@@ -108,7 +109,7 @@ def init_node_home(
     place = resolve_home(home)
     cold = rejoin or organisation_key or Path(f"{name}-organisation.key")
     fields = {"name": name, "home": str(place.path), "card": str(place.card_file), "organisation_key": str(cold)}
-    if if_needed and place.config_file.exists():
+    if if_needed and exists(place.config_file):
         require_same_home(place, _given_home_options())
         if (
             is_key_at_hand(cold)

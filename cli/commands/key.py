@@ -23,6 +23,7 @@ from caretrace.keys.keyfile import (
     load_key_file,
     new_secrets,
 )
+from caretrace.paths import exists
 from caretrace.protocol.people import (
     KeyRotated,
     RotateKey,
@@ -224,7 +225,7 @@ def rotate_personal_keys(session: Session, who: str, new_passphrase_file: Path |
 def _fresh_keys(key: Key, passphrase: bytes | None) -> KeyFile:
     """Return the new keys: those of an interrupted command, or new ones."""
     path = replacement_key_path(key.file.path)
-    if path.exists():
+    if exists(path):
         return load_key_file(path)
     return create_key_file(path, key.file.kind, new_secrets(key.file.kind), passphrase, inception=key.did)
 
@@ -268,7 +269,7 @@ def _is_in_force(session: Session, did: bytes, signing_key: bytes) -> bool:
 def _install_new_key(key: Key, fresh: KeyFile) -> None:
     retired = _retired_file(key)
     retired.parent.mkdir(mode=0o700, exist_ok=True)
-    if not retired.exists():
+    if not exists(retired):
         copy_key_file(key.file, retired)
     os.replace(fresh.path, key.file.path)
 

@@ -21,6 +21,7 @@ from caretrace.keys.private_file import write_private
 from caretrace.operations.ledger import BLOCK, PRUNE_LEDGER, TRANSACTION, VERIFY_LEDGER, OneBlock, OneTransaction
 from caretrace.operations.node import STATUS
 from caretrace.operations.operation import NoQuestion
+from caretrace.paths import is_dir
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX
 from cli.command import CommandGroup, CommandResult, print_result, read_file_bounded, wants_json
 from cli.commands.ledger_listing import (
@@ -282,7 +283,7 @@ def verify_ledger_folder(data: Path, genesis: Path) -> LedgerReport:
     # Imported late: it loads the contracts and LevelDB, which no other command needs.
     from node.runtime import ledger as stored_ledger
 
-    if not (data / LEDGER_FOLDER).is_dir():
+    if not is_dir(data / LEDGER_FOLDER):
         # LevelDB would create the folder.
         where = "--data with the folder data in a stopped node's home, or a copy of it"
         raise CareTraceError("database.lost", f"{data} contains no ledger", hint=where)

@@ -15,6 +15,7 @@ from caretrace.answers.ledger import Block, LedgerDamage, LedgerReport
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339_from_ms
+from caretrace.paths import exists
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX, Genesis, load_file
 from cli.command import CommandResult, read_file_bounded
 from cli.layout import format_fields
@@ -110,7 +111,7 @@ def read_stored_block(data: Path, genesis_file: Path | None, height: str) -> Blo
 def _load_genesis(file: Path | None, data: Path) -> Genesis:
     if file is None:
         file = data.absolute().parent / "genesis.json"
-        if not file.exists():
+        if not exists(file):
             raise usage_error(f"there is no genesis.json beside {data}", "--genesis FILE")
     return load_file(read_file_bounded(file, GENESIS_BYTES_MAX))
 

@@ -43,6 +43,7 @@ from caretrace.keys.did import encode_did, parse_did
 from caretrace.keys.private_file import write_private
 from caretrace.operations.access import PERMIT, OnePermit
 from caretrace.operations.ledger import EPOCHS_FILE
+from caretrace.paths import exists
 from caretrace.protocol.block import EvidenceError, VoteType, verify_evidence
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.epochs import EPOCHS_BYTES_MAX, EpochError, Epochs, load_epochs
@@ -213,7 +214,7 @@ def _place_for(data: bytes, stem: str) -> Path:
     """Return a file for a proof, without replacing that of another entry at the same height."""
     names = chain([stem], (f"{stem}-{number}" for number in count(2)))
     places = (Path(f"{name}.receipt") for name in names)
-    return next(place for place in places if not place.exists() or place.read_bytes() == data)
+    return next(place for place in places if not exists(place) or place.read_bytes() == data)
 
 
 def _state_key(session: Session, what: str, names: Sequence[str]) -> bytes:

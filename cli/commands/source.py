@@ -75,6 +75,7 @@ from caretrace.operations.source import (
     MessagesToRetry,
     ProblemsQuestion,
 )
+from caretrace.paths import exists, is_file
 from caretrace.protocol.ids import IdKind
 from cli.command import CommandGroup, CommandResult
 from cli.home import run_as_home_owner
@@ -545,8 +546,8 @@ def download_ehr_bulk_export(session: Session, target: Path, group: str, since: 
     if since and not _is_instant(since):
         raise usage_error(f"--since {since}: give a time with its zone", "such as 2027-03-01T02:00:00Z")
     target.mkdir(mode=0o700, parents=True, exist_ok=True)
-    if any(target.iterdir()) and not (target / JOB).exists():
-        is_done = (target / MANIFEST).exists()
+    if any(target.iterdir()) and not exists(target / JOB):
+        is_done = exists(target / MANIFEST)
         raise usage_error(f"{target} {'has a finished export' if is_done else 'is not empty'}", "name a new folder")
     request = BulkExportRequest(group, ehr.plan.export_types(), since)
     _log_access(home, _EXPORTED, [])  # If that is impossible, nothing is downloaded.
@@ -601,7 +602,7 @@ def ingest_bulk_export(
                 raise usage_error(f"--missing withdraw requires a whole export, and {path} is partial", "leave it out")
             missing = missing or ("report" if index.may_be_full() else "")
             # The time of a file says when it was copied, and not how old its data is.
-            time_ms = index.extent.time_ms if (path / MANIFEST).is_file() else 0
+            time_ms = index.extent.time_ms if is_file(path / MANIFEST) else 0
             standings, results, refused = _import_patients(session, index, missing, time_ms, registers=not linked_only)
             deleted = index.deleted()
     withdrawn = 0

@@ -8,6 +8,7 @@ from pathlib import Path
 import click
 
 from caretrace.client.errors import CareTraceError, Exit
+from caretrace.paths import exists
 from cli.command import CliCommand, CommandResult
 from cli.home import (
     running_pid,
@@ -47,10 +48,10 @@ def stop_node(home: Path | None, timeout_s: float, check: bool, with_gateway: bo
     If the ledger would halt without this node, the command refuses, unless you add --force.
     """
     place = resolve_home(home)
-    if (check or with_gateway) and not place.config_file.exists():
+    if (check or with_gateway) and not exists(place.config_file):
         place, _ = home_and_service(home)
     pid = running_pid(place)
-    if check and (pid or place.config_file.exists()):
+    if check and (pid or exists(place.config_file)):
         return _report_risks(place, pid)
     if pid is None:
         if with_gateway and not check and _stop_gateway_and_service(place):

@@ -38,6 +38,7 @@ from caretrace.client.errors import CareTraceError
 from caretrace.client.http import VIEWER_HEADER, Connection, Json, NodeClient
 from caretrace.client.session import Session
 from caretrace.operations.node import STATUS
+from caretrace.paths import rglob
 from caretrace.protocol.own_log import OPERATOR_HEADER
 from caretrace.protocol.versions import PROTOCOL_HEADER
 from cli.command import CliCommand, CommandResult, print_result, wants_json
@@ -144,7 +145,7 @@ def build_local_routes(home: Home, node: NodeClient) -> LocalRoutes:
 def read_manual_page(name: str) -> bytes | None:
     """Return a page of the manual, such as ``operating/network.md``, from a checkout or from the installed package."""
     folders = (Path(__file__).resolve().parents[2] / "docs", Path(sys.prefix) / "share" / "doc" / "caretrace")
-    pages = (page for folder in folders for page in folder.rglob("*.md") if page.relative_to(folder).as_posix() == name)
+    pages = (page for top in folders for page in rglob(top, "*.md") if page.relative_to(top).as_posix() == name)
     return next(map(Path.read_bytes, pages), None)
 
 

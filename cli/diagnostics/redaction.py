@@ -11,6 +11,8 @@ from collections.abc import Collection, Iterator
 from functools import cache
 from pathlib import Path
 
+from caretrace.paths import rglob
+
 HIDDEN = "…"
 _PACKAGES = ("caretrace", "cli", "consensus", "node", "storage")
 _CLINICAL = ("node/formats/", "caretrace/protocol/codes.py")
@@ -38,7 +40,7 @@ Template = tuple[str, ...]
 def list_source_files() -> dict[str, Path]:
     """Return the installed modules by their paths, such as ``node/settings/config.py``."""
     root = Path(__file__).parents[2]
-    return {str(file.relative_to(root)): file for package in _PACKAGES for file in (root / package).rglob("*.py")}
+    return {str(file.relative_to(root)): file for package in _PACKAGES for file in rglob(root / package, "*.py")}
 
 
 def redact(message: str, depth: int = _DEPTH_MAX) -> str:

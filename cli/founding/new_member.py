@@ -17,6 +17,7 @@ from caretrace.client.wallet import load_organisation_key
 from caretrace.keys.hardware_token import TokenUri, is_token_uri
 from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import write_private
+from caretrace.paths import exists
 from caretrace.protocol.signatures import SigningKey
 from cli.command import TerminalFeedback
 from cli.home import (
@@ -171,7 +172,7 @@ class JoiningMember:
             lines.append(f"The node runs in the background, and writes node.log. After a reboot: {start} --background")
         if self.passphrase_file:
             lines.append(f"Keep a copy of {self.passphrase_file}: a restored node needs it.")
-        if not is_token_uri(self.organisation_key) and self.organisation_key.exists():
+        if not is_token_uri(self.organisation_key) and exists(self.organisation_key):
             lines.append(f"Take {self.organisation_key} off this machine. It replaces all other keys.")
         is_found = home_and_service(None)[0] == self.home
         return [*lines, "Next: caretrace setup" + ("" if is_found else f" {format_home_option(self.home.path)}")]
@@ -205,7 +206,7 @@ def prepare_member_home(options: NewHospitalOptions, *, signs: bool) -> JoiningM
         CareTraceError: the home belongs to a network already, or differs from the options.
     """
     home, service = home_and_service(options.home)
-    has_joined = home.genesis_file.exists()
+    has_joined = exists(home.genesis_file)
     if has_joined and not options.if_needed:
         hint = "caretrace status. In a script that is run again, add --if-needed"
         raise CareTraceError("genesis.exists", f"{home.path} belongs to a network already", hint=hint)
@@ -216,7 +217,7 @@ def prepare_member_home(options: NewHospitalOptions, *, signs: bool) -> JoiningM
             f"the service reads another passphrase file: {service.passphrase_file}", "omit --passphrase-file"
         )
     passphrase_file = (options.passphrase_file or passphrase_file_of(home, service)).absolute()
-    created = None if home.config_file.exists() else _create(home, options, passphrase_file)
+    created = None if exists(home.config_file) else _create(home, options, passphrase_file)
     config = load_config(home, os.environ)
     card = load_card(home.card_file)
     node_keys = load_key_file(home.key_file)
@@ -228,7 +229,7 @@ def prepare_member_home(options: NewHospitalOptions, *, signs: bool) -> JoiningM
         require_same_home(home, {"--retain-years": options.retain_years})
     elif options.retain_years is not None:
         save_settings(home, {"retain_years": options.retain_years})
-    if node_keys.is_sealed and not passphrase_file.exists() and not has_joined:
+    if node_keys.is_sealed and not exists(passphrase_file) and not has_joined:
         # The home is from init. The node will start without a terminal.
         passphrase = CliPassphraseSource().of(f"the node {card.name}")
         node_keys.open_secrets(passphrase)
@@ -271,7 +272,7 @@ def _create(home: Home, options: NewHospitalOptions, passphrase_file: Path) -> N
     )
     of_node = None
     if not options.no_passphrase:
-        if not passphrase_file.exists():
+        if not exists(passphrase_file):
             _store_passphrase(passphrase_file, secrets.token_urlsafe().encode())
         of_node = CliPassphraseSource(passphrase_file).of(f"the node {name}")
         if of_node == of_organisation:

@@ -27,6 +27,8 @@ from pathlib import Path
 from typing import IO, Any, NamedTuple
 from zipfile import BadZipFile, ZipFile
 
+from caretrace.paths import is_dir, is_file, rglob
+
 ZIP = b"PK\x03\x04"
 UNPACKED_BYTES_MAX = 1 << 30
 _TEXTS_BYTES_MAX = 128 << 20
@@ -81,9 +83,9 @@ class Sheet(NamedTuple):
 
 def visible_files(path: Path) -> list[Path]:
     """Return a file, or those in and below a folder by name. Hidden files and those of open workbooks are left out."""
-    if not path.is_dir():
+    if not is_dir(path):
         return [path]
-    found = (each for each in path.rglob("*") if each.is_file())
+    found = (each for each in rglob(path, "*") if is_file(each))
     return sorted(each for each in found if not any(n.startswith((".", "~$")) for n in each.relative_to(path).parts))
 
 

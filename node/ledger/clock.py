@@ -23,6 +23,7 @@ from statistics import median_high, median_low
 
 import trio
 
+from caretrace.paths import exists
 from storage.files import standstill_file
 from storage.ledger import Ledger
 
@@ -124,7 +125,7 @@ class NodeClock:
     def resume(self) -> None:
         """Continue the count from before this start. The time for which the node was down is not in it."""
         file = standstill_file(self._ledger.database.path)
-        data = file.read_bytes() if file.exists() else b""
+        data = file.read_bytes() if exists(file) else b""
         for block_ms, stood_ms in _MARK.iter_unpack(data[: len(data) - len(data) % _MARK.size]):
             self._mark(block_ms, stood_ms)
 

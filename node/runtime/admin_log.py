@@ -8,6 +8,7 @@ import msgspec
 import trio
 
 from caretrace.keys.private_file import write_private
+from caretrace.paths import glob
 from node.hospital.member.threads import in_thread
 from node.servers.api.security_log import log_security_event
 from node.settings.changes import AdminChange, compare_fingerprints, fingerprint_settings, pending_changes_folder
@@ -30,7 +31,7 @@ def log_pending_changes(home: Home) -> None:
     """Log what commands have left, in its order. A crash may repeat an event, and loses none."""
     # The status names a disk that fails, and the events wait for its repair.
     with suppress(OSError):
-        for file in sorted(pending_changes_folder(home).glob("*.json")):
+        for file in sorted(glob(pending_changes_folder(home), "*.json")):
             file.touch()  # On a read-only disk, the event would be repeated without end.
             try:
                 facts = msgspec.to_builtins(msgspec.json.decode(file.read_bytes(), type=AdminChange))

@@ -37,6 +37,7 @@ from typing import NamedTuple, override
 
 from caretrace.keys.did import is_did
 from caretrace.keys.keyfile import public_key
+from caretrace.paths import exists, glob
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.receipt import verify_receipt
@@ -158,7 +159,7 @@ class PredecessorBackupImporter(Worker[str]):
         """Return the folders of each member's backups, the oldest first."""
         found: dict[str, list[Path]] = {}
         # MEMBER.SET, where SET is a time in UTC. A folder that is half unpacked or half removed begins with a dot.
-        for path in sorted(self._home.adopted_folder.glob("[a-z]*.*Z")):
+        for path in sorted(glob(self._home.adopted_folder, "[a-z]*.*Z")):
             found.setdefault(path.stem, []).append(path)
         return found
 
@@ -264,7 +265,7 @@ class _Adoption:
         await in_thread(self._take_logins)
         for signed in await in_thread(WrappedKeyBackupStore(self._old.key_boxes_file, self._keys.store).lists):
             await self._component(KeyBackupService).adopt(*signed)
-        if (staff := self._old.staff_folder / self._member).exists():
+        if exists(staff := self._old.staff_folder / self._member):
             await self._component(StaffListService).adopt(staff.read_bytes())
 
     def _describe_merger(self) -> Merger:
@@ -340,7 +341,7 @@ class _Adoption:
         custodian = self._context.custodian
         notes = self._notes.files()
         encrypt_journals(self._old.logins_folder, custodian.encryption_key)
-        for path in sorted(self._old.logins_folder.glob("*")):
+        for path in sorted(glob(self._old.logins_folder, "*")):
             self._home.logins_folder.mkdir(mode=0o700, exist_ok=True)
             folder = PrivateFolder.open_read_only(self._home.logins_folder)
             if not _KEY_OF_LOGIN.match(path.name):
@@ -350,18 +351,18 @@ class _Adoption:
                 )
                 identity = self._notes.identity if path in notes else identity
                 own = folder.path / path.name
-                known = {*map(identity, own.read_bytes().splitlines() if own.exists() else ())}
+                known = {*map(identity, own.read_bytes().splitlines() if exists(own) else ())}
                 new = [line for line in path.read_bytes().splitlines() if identity(line) not in known]
                 with APPENDING:
                     folder.add_lines(path.name, new)
-            elif not (folder.path / path.name).exists():
+            elif not exists(folder.path / path.name):
                 folder.write(path.name, path.read_bytes())
 
     def _take_log(self) -> None:
         """Verify the old access log against its checkpoints. Add its entries to this member's log, for new ones."""
         member = self._member
         old = self._log
-        if not self._old.access_log_folder.exists():
+        if not exists(self._old.access_log_folder):
             return
 
         def verify(checkpoint: Seal) -> int:
@@ -383,12 +384,12 @@ class _Adoption:
 
     def _take_goods(self) -> None:
         folder = self._old.path / TRADE
-        if folder.exists() and self._successor.trade_problem:
+        if exists(folder) and self._successor.trade_problem:
             raise VaultError(self._successor.trade_problem)
-        if (book := folder / "book.db").exists():
+        if exists(book := folder / "book.db"):
             self._component(SupplyChainComponents).stock_store.adopt(book)
             self._component(SupplyChainComponents).recipients.migrate()
-        if (events := folder / "events.db").exists():
+        if exists(events := folder / "events.db"):
             self._component(CaptureService).store.adopt(events)
 
 

@@ -13,6 +13,7 @@ from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import RESPONSE_BYTES_MAX, NodeClient
 from caretrace.operations.ledger import BLOCK_PAGE, EPOCHS_FILE
 from caretrace.operations.node import STATUS
+from caretrace.paths import exists, is_dir
 from caretrace.protocol.block import Header
 from caretrace.protocol.codec import DecodeError, Form
 from caretrace.protocol.epochs import Epochs, load_epochs
@@ -93,7 +94,7 @@ def blocks_of_stopped_node(data: Path, genesis: Genesis) -> Iterator[VerifiedBlo
         CareTraceError: the ledger is lost, damaged, or another network's.
     """
     folder = data / LEDGER_FOLDER
-    if not folder.exists() and not ledger_created_marker_file(folder).exists():
+    if not exists(folder) and not exists(ledger_created_marker_file(folder)):
         yield VerifiedBlockSource(1, 0, Epochs(genesis), lambda _first, _last: ())
         return
     with opened_stopped_ledger(data, genesis) as database:
@@ -112,7 +113,7 @@ def opened_stopped_ledger(data: Path, genesis: Genesis) -> Iterator[DatabaseRead
     Raises:
         CareTraceError: it is missing, damaged, or another network's; also while it is read.
     """
-    if not (data / LEDGER_FOLDER).is_dir():
+    if not is_dir(data / LEDGER_FOLDER):
         raise CareTraceError("database.lost", f"{data} contains no ledger")
     try:
         with opened_copy(data / LEDGER_FOLDER) as database:

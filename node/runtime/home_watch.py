@@ -27,6 +27,7 @@ from itertools import islice
 
 import trio
 
+from caretrace.paths import exists
 from node.hospital.access_log.databases import month_file_name
 from node.hospital.access_log.login_journal import is_intact_journal_entry
 from node.hospital.member.threads import in_thread
@@ -228,7 +229,7 @@ class HomeIntegrityWatch:
                 losses.append(DataLoss(f"seals {seals[0]} to {seals[-1]}", what, restore_advice("own_log/YYYY-MM.db")))
         own = f"staff/{self._node.config.name}"
         if (
-            self._inventory.path_of(own).exists()
+            exists(self._inventory.path_of(own))
             and not self._node.hospital.staff_lists.of(self._node.config.name).time_ms
         ):
             losses.append(DataLoss("", f"{own} is damaged; it held this hospital's list of staff", restore_advice(own)))

@@ -16,6 +16,7 @@ from pathlib import Path
 from caretrace.answers.ledger import Block
 from caretrace.answers.status import NodeCondition
 from caretrace.client.errors import CareTraceError
+from caretrace.paths import exists, glob, is_dir
 from caretrace.protocol.block import Header, faults_tolerated
 from caretrace.protocol.codec import tagged_digest
 from caretrace.protocol.declaring import StateReader
@@ -128,7 +129,7 @@ def open_vote_log(data: Path, ledger: Ledger, genesis: Genesis, node_key: bytes)
     path = vote_log_file(data, node_key)
     was_aside = any(kept.votes == path.name for kept in quarantined_ledgers(ledger.database.path))
     must_exist = ledger.has_vote_log(node_key) or was_aside or are_votes_lost(data, node_key)
-    if path.exists():
+    if exists(path):
         ledger.record_vote_log(node_key)  # Even if it cannot be used.
     vote_log = VoteLog.open(path, owner, ledger_height=height, must_exist=must_exist)
     ledger.record_vote_log(node_key)
@@ -194,7 +195,7 @@ def stopped_state(data: Path, genesis: Genesis | None) -> Iterator[StateReader]:
         LedgerInspectionError: the ledger cannot be read.
     """
     folder = data / LEDGER_FOLDER
-    if not folder.is_dir():
+    if not is_dir(folder):
         yield genesis_state(genesis) if genesis else {}
         return
     try:
@@ -232,7 +233,7 @@ def missed_upgrade(state: StateReader, now_ms: int) -> Upgrade | None:
 
 def remove_temporary_ledgers(data: Path) -> None:
     """Remove the temporary ledgers that verifications left in a data folder when they were killed."""
-    for folder in data.glob(f"{REPLAY_PREFIX}*"):
+    for folder in glob(data, f"{REPLAY_PREFIX}*"):
         shutil.rmtree(folder)
 
 
@@ -308,8 +309,8 @@ def writing_fault_file_on_crash(home: Home, data: Path) -> Iterator[None]:
 
 def _read_all(data: Path) -> None:
     ledger = data / LEDGER_FOLDER
-    files = [file for folder in (ledger, *replaced_ledger_folders(ledger)) for file in folder.glob("*")]
-    for path in sorted([*files, *data.glob("votes-*.log")]):
+    files = [file for folder in (ledger, *replaced_ledger_folders(ledger)) for file in glob(folder, "*")]
+    for path in sorted([*files, *glob(data, "votes-*.log")]):
         try:
             with path.open("rb", buffering=0) as file:
                 while file.read(_CHUNK_BYTES):

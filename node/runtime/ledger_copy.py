@@ -11,6 +11,7 @@ from contextlib import closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from caretrace.paths import exists, glob
 from caretrace.protocol.genesis import Genesis
 from node.runtime.ledger import open_ledger, remove_temporary_ledgers
 from storage.database import DatabaseError, opened_copy
@@ -34,7 +35,7 @@ def find_ledger_folder(copy: Path) -> Path | None:
 
 
 def _leveldb_files(folder: Path) -> list[Path]:
-    return [path for pattern in _LEVELDB_FILES for path in folder.glob(pattern)]
+    return [path for pattern in _LEVELDB_FILES for path in glob(folder, pattern)]
 
 
 def adopt_ledger_copy(source: Path, data: Path, genesis: Genesis, check: Callable[[Ledger], None]) -> int:
@@ -63,7 +64,7 @@ def adopt_ledger_copy(source: Path, data: Path, genesis: Genesis, check: Callabl
         except (DatabaseError, LedgerError, OSError) as error:
             raise UnusableCopyError(str(error)) from None
         arriving = incoming_snapshot_folder(data / LEDGER_FOLDER)
-        if arriving.exists():
+        if exists(arriving):
             shutil.rmtree(arriving)
         rename_durably(staged, arriving)
         replace_ledger_with_snapshot(data / LEDGER_FOLDER)

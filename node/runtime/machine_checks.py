@@ -16,6 +16,7 @@ from caretrace.client.errors import CareTraceError
 from caretrace.hosts import is_loopback
 from caretrace.keys.keyfile import KeyFileError, KeyFileNotPrivateError, load_key_file
 from caretrace.keys.private_file import rights_of_others, user_name_of_uid
+from caretrace.paths import exists, glob
 from node.conditions import report_finding
 from node.hospital.mail.messages import LoginBackoff, MailError, SmtpMailSender
 from node.hospital.vault.mounts import SYNC_PROBE, measured_folders
@@ -93,9 +94,9 @@ def _check_free_space(home: Home, config: Config) -> Iterator[DiagnosticFinding]
 def _check_owners(home: Home, config: Config) -> Iterator[DiagnosticFinding]:
     """Look for files of another user, such as root, which the node cannot read."""
     data = home.resolve(config.data)
-    folders = [home.path, home.key_file.parent, home.run_folder, data, *data.glob("*/"), home.resolve(config.trade)]
+    folders = [home.path, home.key_file.parent, home.run_folder, data, *glob(data, "*/"), home.resolve(config.trade)]
     home_uid = home.path.stat().st_uid
-    for path in (path for folder in folders for path in folder.glob("*") if path.name not in _NOT_THE_NODES):
+    for path in (path for folder in folders for path in glob(folder, "*") if path.name not in _NOT_THE_NODES):
         with suppress(FileNotFoundError):
             uid = path.lstat().st_uid
             if uid != home_uid:
@@ -121,9 +122,9 @@ def _check_keys(home: Home, config: Config) -> DiagnosticFinding:
 
 
 def _check_key_folder(home: Home) -> DiagnosticFinding:
-    if home.next_card_file.exists():
+    if exists(home.next_card_file):
         return report_finding("keys_pending", "new keys wait after a restore", remedy="see docs/operating/restore.md")
-    if home.next_key_file.exists():
+    if exists(home.next_key_file):
         text = "new keys are pending: caretrace members rekey was interrupted, or was run with --out"
         return report_finding("keys_pending", text)
     folder = home.key_file.parent

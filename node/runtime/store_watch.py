@@ -13,6 +13,7 @@ from contextlib import suppress
 
 import trio
 
+from caretrace.paths import exists
 from node.hospital.member.threads import in_thread
 from node.hospital.vault.errors import DatabaseDamagedError, VaultError
 from node.hospital.vault.rows import BLOB, INDEX, RECORD, lookup_tag_range
@@ -111,4 +112,4 @@ class StoreIntegrityWatch:
     def _is_small(self) -> bool:
         with translate_store_errors():
             database = self._store.place.database
-            return not database.exists() or database.stat().st_size <= SMALL_BYTES_MAX
+            return not exists(database) or database.stat().st_size <= SMALL_BYTES_MAX

@@ -20,6 +20,7 @@ from pathlib import Path
 import trio
 
 from caretrace.keys.hardware_token import TokenError, TokenKey
+from caretrace.paths import exists
 from caretrace.protocol.signatures import SignerUnavailableError, SigningKey
 from node.hospital.member.threads import in_thread
 from node.hospital.vault.errors import VaultUnreachableError
@@ -56,7 +57,7 @@ class TokenWatch:
         self._keys: list[TokenKey] = []
         self._thread = ThreadPoolExecutor(1)
         self._refusal_file = refusal_file
-        self._refused = refusal_file.read_text(errors="replace") if refusal_file.exists() else ""
+        self._refused = refusal_file.read_text(errors="replace") if exists(refusal_file) else ""
 
     def watch(self, key: SigningKey) -> SigningKey:
         """Check a key once, and return what the node signs with in its place."""

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from caretrace.paths import exists, glob
 from node.settings.config import Config, ConfigError, parse_config
 
 if TYPE_CHECKING:
@@ -78,7 +79,7 @@ class Home:
     @property
     def retired_key_files(self) -> list[Path]:
         """The replaced encryption keys. They still decrypt older data."""
-        return sorted(self.key_file.parent.glob("retired-*.key"))
+        return sorted(glob(self.key_file.parent, "retired-*.key"))
 
     @property
     def invite_file(self) -> Path:
@@ -121,7 +122,7 @@ class Home:
     @property
     def is_in_test_network(self) -> bool:
         """Whether ``caretrace testnet up`` has made this home."""
-        return (self.path.resolve().parent / "testnet.json").exists()
+        return exists(self.path.resolve().parent / "testnet.json")
 
     @property
     def test_mail_folder(self) -> Path:

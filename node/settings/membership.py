@@ -13,6 +13,7 @@ import msgspec
 
 from caretrace.client.errors import CareTraceError
 from caretrace.keys.keyfile import KeyFile
+from caretrace.paths import exists
 from caretrace.protocol.codec import MemberName
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX, Genesis, GenesisError, Member, load_file
 from node.settings.config import Config
@@ -117,7 +118,7 @@ def check_membership(home: Home, config: Config, keys: KeyFile) -> None:
     """
     genesis = load_genesis(home)
     member = genesis.member(config.name)
-    if member is None and not home.invite_file.exists() and not home.reopening_file.exists():
+    if member is None and not exists(home.invite_file) and not exists(home.reopening_file):
         detail = f"{config.name} is not a founder of the network {genesis.body.name}"
         raise CareTraceError("member.unknown", detail, hint="others join with an invite: caretrace join INVITE")
     if keys.kind != "node":
@@ -128,7 +129,7 @@ def check_membership(home: Home, config: Config, keys: KeyFile) -> None:
     appointed = load_rotated_public_keys(home)
     if dict(keys.public) != (appointed or first):
         stated = "that the organisation appointed last" if appointed else "in the genesis file or the member card"
-        hint = "finish it: caretrace members rekey" if home.next_key_file.exists() else PROVE_APPOINTED
+        hint = "finish it: caretrace members rekey" if exists(home.next_key_file) else PROVE_APPOINTED
         if not appointed and _is_new(home, config, keys):
             hint = (
                 f"have them appointed: send {home.card_file} to another member for caretrace members rekey --card FILE "
@@ -139,7 +140,7 @@ def check_membership(home: Home, config: Config, keys: KeyFile) -> None:
 
 def _is_new(home: Home, config: Config, keys: KeyFile) -> bool:
     """Return whether a home still has the keys with which ``caretrace init`` made it."""
-    if not home.card_file.exists():
+    if not exists(home.card_file):
         return False
     card = load_card(home.card_file)
     return (card.name, card.node_key) == (config.name, keys.public["node"].hex())

@@ -37,6 +37,7 @@ from caretrace.client.session import Session
 from caretrace.keys.hardware_token import TokenUri
 from caretrace.keys.keyfile import KeyFile, KeyFileMissingError, create_key_file, load_key_file, new_node_keys
 from caretrace.operations.study import STUDIES
+from caretrace.paths import exists
 from caretrace.protocol.epochs import EPOCHS_BYTES_MAX, EpochError, load_epochs
 from caretrace.protocol.members import (
     KeysReplaced,
@@ -161,7 +162,7 @@ def rotate_node_keys(
         return _describe_new_card(prepare_keys_and_card(home, name, own, token))
     signer = MemberSigningOptions.from_options(key_file, out, organisation_passphrase_file)
     proven = _proven(home, name, appointed, epochs) if appointed else None
-    is_interrupted = home.next_key_file.exists()
+    is_interrupted = exists(home.next_key_file)
     if not is_interrupted and not proven:
         signer.require_enough(name, 1)
     is_at_work = proven and not is_interrupted  # The home has lost its record that these keys are appointed.
@@ -217,7 +218,7 @@ def _node_passphrases(session: Session, home: Home, file: Path | None) -> CliPas
 
 def token_of(home: Home) -> TokenUri | None:
     """Return the token that has a node's signing keys; None if they are in its file, or that is lost."""
-    keys = load_key_file(home.key_file).token_keys.values() if home.key_file.exists() else ()
+    keys = load_key_file(home.key_file).token_keys.values() if exists(home.key_file) else ()
     return next((key.uri for key in keys), None)
 
 
@@ -239,7 +240,7 @@ def _fresh_keys(
     home: Home, name: str, kinds: Sequence[str], passphrases: CliPassphraseSource, token: TokenUri | None
 ) -> KeyFile:
     """Return the keys to appoint: those of an interrupted command, or new ones."""
-    if home.next_key_file.exists():
+    if exists(home.next_key_file):
         return load_key_file(home.next_key_file)
     try:
         old = load_key_file(home.key_file)
@@ -260,7 +261,7 @@ def _fresh_keys(
 
 def _retire_encryption_key(home: Home, keys: KeyFile, secret: bytes, passphrase: bytes | None) -> None:
     retired = home.retired_key_file(keys.public["encryption"])
-    if not retired.exists():
+    if not exists(retired):
         create_key_file(retired, "retired", {"encryption": secret}, passphrase)
 
 
@@ -271,7 +272,7 @@ def prepare_keys_after_restore(home: Home, name: str, passphrases: CliPassphrase
 
 def prepare_keys_and_card(home: Home, name: str, passphrases: CliPassphraseSource, token: TokenUri | None) -> Path:
     """Create new keys beside a home's old ones, unless an earlier call has. Return their card."""
-    if home.next_key_file.exists() and not home.next_card_file.exists():
+    if exists(home.next_key_file) and not exists(home.next_card_file):
         # These came with the backup. The lost machine may have voted with them since.
         pending = load_key_file(home.next_key_file)
         (secrets,), passphrase = passphrases.open_together([pending], f"the node {name}")

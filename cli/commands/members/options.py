@@ -11,6 +11,7 @@ from caretrace.client.errors import usage_error
 from caretrace.client.wallet import load_organisation_key
 from caretrace.keys.did import is_did, parse_did
 from caretrace.keys.hardware_token import is_token_uri
+from caretrace.paths import is_file
 from caretrace.protocol.members import (
     OFFICERS_MAX,
     Officers,
@@ -54,7 +55,7 @@ def _public_key(text: str) -> bytes:
     with suppress(ValueError):
         if len(key := bytes.fromhex(text)) == 32 and is_sound_signing_key(key):
             return key
-    if is_token_uri(text) or Path(text).is_file():
+    if is_token_uri(text) or is_file(Path(text)):
         return load_organisation_key(Path(text)).did
     detail = f"{text} is neither a valid public key nor a key file"
     raise usage_error(detail, "compare it with the 64 digits that caretrace key officer has shown")

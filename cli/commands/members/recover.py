@@ -47,6 +47,7 @@ from caretrace.keys.keyfile import KeyFileMissingError, load_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.operations.ledger import EPOCHS_FILE, STATE, OneKey
 from caretrace.operations.node import STATUS
+from caretrace.paths import exists
 from caretrace.protocol.block import CERTIFICATE, HEADER, RESULT, Validator, ValidatorSet
 from caretrace.protocol.epochs import (
     EPOCHS_BYTES_MAX,
@@ -437,7 +438,7 @@ def _format_newer_backup_warning(home: Home, reopening: Reopening) -> str:
 
 def _check_stopped_ledger(home: Home, file: QuorumRecoveryFile) -> None:
     """Refuse to drop blocks that ``restore --ledger`` has put into a home whose node was not started."""
-    if not home.next_card_file.exists():
+    if not exists(home.next_card_file):
         return
     # Imported late: it loads the store.
     from cli.ledger_archiving import open_block_source
@@ -555,7 +556,7 @@ def _has_adopted(home: Home, node_status: Status, file: QuorumRecoveryFile) -> b
         return False
     if _holds(node_status, file):
         return True
-    if not home.next_key_file.exists():
+    if not exists(home.next_key_file):
         return False
     epochs = load_epochs(_connect(home).get_bytes(EPOCHS_FILE.path()), file.genesis)
     return epochs.newest == file.reopening.validators
@@ -569,11 +570,11 @@ def _is_waiting(node_status: Status) -> bool:
 def _make_ready(home: Home, file: QuorumRecoveryFile, genesis_file: Path | None) -> None:
     """Install the keys that a reopening appoints, and copy genesis into a new home."""
     keys = load_key_file(home.key_file)
-    config_name = load_card(home.card_file).name if home.card_file.exists() else None
+    config_name = load_card(home.card_file).name if exists(home.card_file) else None
     for new in file.reopening.keys:
         if new.name == config_name:
             stated = {"node": new.node_key, "service": new.service_key, "encryption": new.encryption_key}
-            if home.next_key_file.exists() and dict(load_key_file(home.next_key_file).public) == stated:
+            if exists(home.next_key_file) and dict(load_key_file(home.next_key_file).public) == stated:
                 install_rotated_node_keys(home, load_key_file(home.next_key_file))
             elif dict(keys.public) != stated:
                 detail = f"{home.key_file} does not contain the keys that the recovery appoints for {new.name}"
@@ -582,7 +583,7 @@ def _make_ready(home: Home, file: QuorumRecoveryFile, genesis_file: Path | None)
                 )
             if load_rotated_public_keys(home) != stated:
                 save_rotated_public_keys(home, stated)
-    if genesis_file is not None and not home.genesis_file.exists():
+    if genesis_file is not None and not exists(home.genesis_file):
         with run_as_home_owner(home.path):
             write_private(home.genesis_file, as_rendered(genesis_file.read_bytes()), replace=False)
 

@@ -74,6 +74,7 @@ from caretrace.keys.private_file import private_writer, write_private
 from caretrace.operations.consent import CONSENT, CONSENT_AS_FHIR
 from caretrace.operations.product import PATIENT_IMPLANTS
 from caretrace.operations.trail import PATIENT_TRAIL
+from caretrace.paths import exists, is_file, rglob
 from caretrace.protocol.codec import encode
 from caretrace.protocol.receipt import ReceiptError
 from caretrace.protocol.refusals import WITHHELD
@@ -179,7 +180,7 @@ class ChartExporter:
         """Take the verified trails of the activated charts, which were exported before this one."""
         for chart in (each.patient for each in account.activated if each.patient != self._patient):
             folder = _folder_of(self._folder, chart)
-            if (folder / "trail.proof").exists():
+            if exists(folder / "trail.proof"):
                 self._other_trails[chart] = json.loads((folder / "trail.json").read_text())
 
     def write_repeats(self) -> int:
@@ -406,7 +407,7 @@ def export_chart(session: Session, who: str | None, patient: str | None, out: Pa
     is_archive = out.suffix.lower() == ".zip"
     folder = out.with_name(f".{out.name}.unfinished") if is_archive else out
     folder.mkdir(mode=0o700, exist_ok=True)
-    if (folder / _README).exists() and not (folder / "records.json").exists():
+    if exists(folder / _README) and not exists(folder / "records.json"):
         raise usage_error(f"{folder / _README} exists, and is not part of an export", "--out with a new folder")
     account = (
         readable_here(session, find_account(session, key)) if did == encode_did(key.did) else PatientAccount([], [])
@@ -557,7 +558,7 @@ def _write_offline(session: Session, patient: str, folder: Path) -> None:
 
 def _pack(folder: Path, out: Path) -> None:
     """Make an archive of a folder, and remove the folder."""
-    paths = sorted(path for path in folder.rglob("*") if path.is_file())
+    paths = sorted(path for path in rglob(folder, "*") if is_file(path))
     with (
         Progress("packed", "files") as progress,
         private_writer(out, replace=True) as file,
@@ -580,8 +581,8 @@ class ExportManifest:
         """Continue an earlier export in this folder, if there was one."""
         self._whole = folder / "records.json"
         self._appended = folder / ".records.jsonl"
-        listed = json.loads(self._whole.read_text()) if self._whole.exists() else []
-        lines = self._appended.read_text().splitlines(keepends=True) if self._appended.exists() else []
+        listed = json.loads(self._whole.read_text()) if exists(self._whole) else []
+        lines = self._appended.read_text().splitlines(keepends=True) if exists(self._appended) else []
         # A crash may have cut off the last line.
         listed += [json.loads(line) for line in lines if line.endswith("\n")]
         self.known: dict[str, Json] = {record["record"]: record for record in listed}

@@ -15,6 +15,7 @@ from caretrace.client.lookup import call_operation
 from caretrace.client.session import Session
 from caretrace.operations.operation import NoQuestion
 from caretrace.operations.product import CATALOG, NAME_PRODUCTS, ProductRow, ProductTable
+from caretrace.paths import is_dir
 from caretrace.protocol import gs1
 from cli.command import CliCommand, CommandResult
 from cli.import_files import TableInput, files_in, parse_column_options, read_file_or_sheets, unreadable_file_error
@@ -116,7 +117,7 @@ class ProductTableReader:
         """
         for file in files_in(path):
             try:
-                self.notes += read_file_or_sheets(file, partial(self._read_part, file.name if path.is_dir() else ""))
+                self.notes += read_file_or_sheets(file, partial(self._read_part, file.name if is_dir(path) else ""))
             except UnreadableInputError as error:
                 raise unreadable_file_error(file, error) from None
 

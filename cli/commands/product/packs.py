@@ -37,6 +37,7 @@ from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.lookup import call_operation
 from caretrace.client.session import Session
 from caretrace.operations.product import BARCODE, ScannedText
+from caretrace.paths import is_dir, is_file
 from caretrace.protocol import gs1
 from caretrace.protocol.barcodes import exact_readings, read_carrier, read_epc
 from caretrace.protocol.dates import possible_expiries
@@ -291,7 +292,7 @@ def read_pack_list(path: Path, named: Mapping[str, Any], hidden_rows: str | None
         CareTraceError: it is not a list, or a line of it is ambiguous or damaged.
         OSError: the file cannot be read.
     """
-    if not path.is_dir():
+    if not is_dir(path):
         return _read_file(path, named, hidden_rows)
     # Imported late: it loads the readers of the access log.
     from cli.import_files import files_in
@@ -312,7 +313,7 @@ def _lines_of(file: Path, hidden_rows: str | None, notes: list[str]) -> list[str
     # Imported late: most commands read no table.
     from node.formats.xlsx import WorkbookError, is_workbook, visible_sheets
 
-    with file.open("rb") if file.is_file() else BytesIO() as opened:
+    with file.open("rb") if is_file(file) else BytesIO() as opened:
         if not is_workbook(opened):
             return lines_of(read_text(file, _LIST_BYTES_MAX))
         try:

@@ -24,6 +24,7 @@ from caretrace.client.records import (
 )
 from caretrace.client.session import Session
 from caretrace.keys.file_names import FileName
+from caretrace.paths import is_dir, is_file
 from cli.command import CliCommand, CommandResult
 from cli.commands.record.conversion import (
     await_conversions,
@@ -153,11 +154,11 @@ def _prepare(path: Path, name: str | None, encoding: str, stated: Classification
         with path.open("wb") as file:
             copyfileobj(sys.stdin.buffer, file)
         name = name or ""
-    elif path.is_dir():
+    elif is_dir(path):
         path = context.with_resource(pack_study(path))
     name = FileName.cleaned(path.name if name is None else name, "").name
     # The node refuses it too, but only after the files before it have been added.
-    if path.is_file() and not path.stat().st_size:
+    if is_file(path) and not path.stat().st_size:
         raise CareTraceError("record.empty", f"{given} is empty, so nothing was added")
     path = file_to_store(path, encoding, name or path.name)
     return _Upload(path, name, _with_guesses_from(name, _classify(path, stated)))

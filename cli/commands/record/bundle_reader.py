@@ -32,6 +32,7 @@ from typing import Any
 import msgspec
 
 from caretrace.client.errors import CareTraceError
+from caretrace.paths import exists, glob, is_dir, is_file
 from caretrace.protocol.record import TAGS_MAX
 from caretrace.text import EncodingError, decode_text, encoding_of
 from cli.commands.patient.names import StatedPatientIdentity
@@ -184,15 +185,15 @@ def _read_entries(path: Path, encoding: str) -> ParsedFhirFiles:
     suffixes = (".json", ".xml", ".hl7", *_LINES)
     paths = [path]
     unread = []
-    if path.is_dir():
+    if is_dir(path):
         listed = sorted(path.iterdir())
         paths = [each for each in listed if each.suffix.lower() in suffixes]
         # Hidden files, such as .DS_Store, are in many folders, and nobody means them.
         unread = [each for each in listed if each.suffix.lower() not in suffixes and not each.name.startswith(".")]
     if not paths:
         raise BundleError(f"{path} contains no .json, .ndjson, .xml or .hl7 file", hint=OTHER_FILES_HINT)
-    if any(not each.is_file() for each in paths):
-        raise BundleError(f"{next(each for each in paths if not each.is_file())} is not a file")
+    if any(not is_file(each) for each in paths):
+        raise BundleError(f"{next(each for each in paths if not is_file(each))} is not a file")
     if sum(each.stat().st_size for each in paths) > _BUNDLE_BYTES_MAX:
         raise BundleError(f"{path} is larger than {_BUNDLE_BYTES_MAX} bytes")
     read = ParsedFhirFiles(unread=unread)
@@ -469,12 +470,12 @@ def read_patient_bundles(folder: Path, on_skipped: Callable[[str], None]) -> lis
     Raises:
         BundleError: it is not a folder, or has no Bundle with a Patient.
     """
-    if not folder.is_dir():
+    if not is_dir(folder):
         raise BundleError(f"{folder} is not a folder")
     bundles = []
-    for path in sorted(folder.glob("*.json")):
+    for path in sorted(glob(folder, "*.json")):
         try:
-            if path.is_dir():
+            if is_dir(path):
                 raise BundleError(f"{path} is not a file")
             bundles.append(read_patient_bundle(path))
         except BundleError as error:
@@ -490,7 +491,7 @@ def read_patient_bundle(path: Path, encoding: str = "") -> PatientBundle:
     Raises:
         BundleError: too large, not FHIR, not about exactly one patient, or with a record that may be another person's.
     """
-    if not path.exists():
+    if not exists(path):
         raise BundleError(f"{path} is not a file")
     read = _read_entries(path, encoding)
     records = [each for each in read.entries if each.kind not in PEOPLE_AND_PLACES]

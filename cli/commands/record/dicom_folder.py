@@ -8,6 +8,7 @@ from tempfile import TemporaryDirectory
 from zipfile import ZIP_DEFLATED, ZipFile
 
 from caretrace.client.errors import usage_error
+from caretrace.paths import is_file, rglob
 from node.formats.analysis.large_files import HEAD_BYTES
 from node.formats.analysis.zip_outline import ZipOutline
 from node.formats.fhir.file_formats import BEGINNING_BYTES, RESOURCE_BYTES_MAX, is_dicom
@@ -20,7 +21,7 @@ def pack_study(folder: Path) -> Iterator[Path]:
     Raises:
         CareTraceError: the folder has no DICOM file, or is so large that the node would not check its patient.
     """
-    paths = sorted(each for each in folder.rglob("*") if each.is_file())
+    paths = sorted(each for each in rglob(folder, "*") if is_file(each))
     if not any(map(_is_dicom_file, paths)):
         hint = f"name its files, as in {folder / '*'}; for FHIR, C-CDA or HL7 v2, use caretrace record import"
         raise usage_error(f"{folder} is a folder without DICOM files", hint)

@@ -7,6 +7,7 @@ from tempfile import TemporaryDirectory
 import click
 
 from caretrace.client.errors import usage_error
+from caretrace.paths import is_file
 from caretrace.text import EncodingError, decode_text, encoding_of
 from cli.command import read_file_bounded
 from cli.options import ENCODING_HINT
@@ -44,7 +45,7 @@ def file_to_store(path: Path, encoding: str, name: str) -> Path:
     Raises:
         CareTraceError: it is a text whose encoding is not known.
     """
-    if not path.is_file() or not (encoding or name.lower().endswith(".txt")):
+    if not is_file(path) or not (encoding or name.lower().endswith(".txt")):
         return path
     content = read_file_bounded(path, RESOURCE_BYTES_MAX)
     if not is_plain_text(content) or (len(content) > RESOURCE_BYTES_MAX and not encoding):

@@ -37,6 +37,7 @@ from caretrace.client.lookup import find_did, resolve_id_prefix
 from caretrace.client.session import Session
 from caretrace.client.writing import await_commit
 from caretrace.operations.record import FILE_RECORDS, PAIR_RECORDS
+from caretrace.paths import is_dir
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import REGISTERED_MAX
 from cli.command import CliCommand, CommandResult
@@ -212,7 +213,7 @@ def _unread_warnings(unread: Sequence[Path]) -> list[str]:
     """Name what an import of a folder has not opened."""
     if not unread:
         return []
-    lines = [f"not imported: {each}{'/' if each.is_dir() else ''}" for each in unread[:_UNREAD_SHOWN_MAX]]
+    lines = [f"not imported: {each}{'/' if is_dir(each) else ''}" for each in unread[:_UNREAD_SHOWN_MAX]]
     if len(unread) > _UNREAD_SHOWN_MAX:
         lines.append(f"not imported: {len(unread) - _UNREAD_SHOWN_MAX:,} more, which --json lists")
     return [*lines, f"  try: {OTHER_FILES_HINT}"]

@@ -11,6 +11,7 @@ from pyrage.x25519 import Identity
 from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.times import rfc3339_from_ms
 from caretrace.keys.keyfile import load_key_file
+from caretrace.paths import exists
 from caretrace.protocol.epochs import EpochError, Epochs, load_epochs
 from caretrace.protocol.genesis import Genesis
 from cli.commands.members.key_rotation import prepare_keys_after_restore
@@ -79,7 +80,7 @@ def require_home_of_set(backups: BackupFolder, name: str, home: Home, *, takes_o
 
 def has_keys_of_backup(home: Home) -> bool:
     """Tell whether a home was restored, and has had no new keys since."""
-    if not home.config_file.exists():
+    if not exists(home.config_file):
         return False
     data = home.resolve(load_config(home, os.environ).data)
     return are_votes_lost(data, load_key_file(home.key_file).public["node"])

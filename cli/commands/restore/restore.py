@@ -23,6 +23,7 @@ from pyrage.x25519 import Identity
 
 from caretrace.client.errors import usage_error
 from caretrace.keys.private_file import write_private
+from caretrace.paths import exists
 from caretrace.protocol.ids import IdKind
 from cli.command import CliCommand, CommandResult
 from cli.commands.backup import build_damage_report, restore_point_fields
@@ -240,7 +241,7 @@ def _restore_with_ledger(
     from cli.commands.restore import ledger, recovery
 
     copy = copy and ledger.require_ledger_in(copy)
-    if home.config_file.exists():
+    if exists(home.config_file):
         ledger.require_stopped_home_of_set(backups, name, home, takes_only_blocks=True)
         begun = recovery.load_restore_progress(home)
         sentence = "The home exists, so only missing blocks were added."

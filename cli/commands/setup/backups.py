@@ -6,6 +6,7 @@ from pathlib import Path
 
 from caretrace.client.errors import usage_error
 from caretrace.keys.private_file import user_name_of_uid
+from caretrace.paths import exists, is_dir
 from cli.commands.setup.wizard import NONE, SetupWizard
 from cli.founding.new_member import JoiningMember, NewHospitalOptions
 from cli.home import run_as_home_owner
@@ -55,7 +56,7 @@ def configure_backups(setup: SetupWizard, *, suggests_folder: bool = True) -> st
             return "The node makes no backups. A new node takes no patient data until then: caretrace setup backup"
         return "The node makes no backups."
     folder = Path(typed).expanduser().absolute()
-    if setup.home.genesis_file.exists():
+    if exists(setup.home.genesis_file):
         check_folder_owner(BackupFolder(folder), setup.config.name, load_genesis(setup.home).chain_id)
     if str(folder) == current:
         # If it is missing, its disk is not mounted. A new folder would hide that.
@@ -63,7 +64,7 @@ def configure_backups(setup: SetupWizard, *, suggests_folder: bool = True) -> st
     else:
         _prepare_folder(setup, folder)
         setting = str(folder)
-    if folder.is_dir() and not is_folder_accepted(setup.home, BackupFolder(folder)):
+    if is_dir(folder) and not is_folder_accepted(setup.home, BackupFolder(folder)):
         if str(folder) == current:
             _confirm_new_disk(setup, folder)
             _prepare_folder(setup, folder)
@@ -94,7 +95,7 @@ def _prepare_folder(setup: SetupWizard, folder: Path) -> None:
     if setup.service and not setup.service.may_write(folder):
         hint = f"mount the disk at {USUAL_FOLDER}, or add ReadWritePaths=-{folder} with: systemctl edit caretrace"
         raise usage_error(f"the node's service may not write to {folder}", hint)
-    if not folder.parent.is_dir():
+    if not is_dir(folder.parent):
         raise usage_error(f"there is no folder {folder.parent}", "mount its disk")
     folder.mkdir(mode=0o700, exist_ok=True)
     owner = setup.home.path.stat()
@@ -123,7 +124,7 @@ def _ask_for_recipients(setup: SetupWizard, folder: Path) -> tuple[str, ...]:
     file = Path(setup.ask("File for the key that decrypts backups", "--backup-key", usual) or usual).expanduser()
     given = setup.option("--backup-passphrase-file")
     passphrases = CliPassphraseSource(Path(given) if given else None, "--backup-passphrase-file")
-    if file.exists():
+    if exists(file):
         recipient = str(load_backup_key(file, lambda: passphrases.of(file.name))[0].to_public())
         return current if recipient in current else (*current, recipient)
     if current:

@@ -4,6 +4,7 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
 
+from caretrace.paths import exists
 from cli.commands.setup.wizard import SetupWizard
 from cli.home import running_pid
 from cli.service import is_in_container
@@ -63,4 +64,4 @@ def _has_changed(run: SetupWizard, files: Iterable[Path], *, since: Path) -> boo
 
 
 def _is_newer(file: Path, other: Path) -> bool:
-    return file.exists() and other.exists() and file.stat().st_mtime_ns > other.stat().st_mtime_ns
+    return exists(file) and exists(other) and file.stat().st_mtime_ns > other.stat().st_mtime_ns

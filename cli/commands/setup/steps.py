@@ -39,6 +39,7 @@ from caretrace.keys.certificate_check import check_certificate
 from caretrace.keys.certificates import CertificateError, read_certificates, read_with_key
 from caretrace.keys.private_file import write_private
 from caretrace.keys.server_certificate import ServerCertificate
+from caretrace.paths import exists, is_file
 from cli.account_changes import describe_coming_loss
 from cli.commands.login import prompt_browser_login, read_client_secret
 from cli.commands.setup.wizard import NONE, Changes, SetupWizard
@@ -180,7 +181,7 @@ def configure_sso(setup: SetupWizard) -> str:
     print_status(f"The provider needs a client with the redirect address {old.url}/login/back")
     changes |= _in("gateway", client_id=setup.ask("Client id", "--client-id", old.client_id or None))
     stored = Path(setup.gateway.config.client_secret)
-    kept = read_client_secret(stored if stored.is_file() else None)
+    kept = read_client_secret(stored if is_file(stored) else None)
     secret = setup.ask_secret("Client secret", "--client-secret", read_client_secret, kept)
     changes |= _token_options(setup)
     if setup.is_unattended:
@@ -436,7 +437,7 @@ def _ask_about_encryption(setup: SetupWizard, address: str) -> Changes:
         raise usage_error("an encrypted feed requires the senders' certificates")
     if clients != stored_clients:
         trusted = _read_trusted_senders(Path(clients).expanduser())
-    elif Path(clients).exists():
+    elif exists(Path(clients)):
         # Senders may depend on each authority of this file. The node warns of a doubtful one.
         trusted = read_certificates(Path(clients)).encode()
     else:

@@ -7,6 +7,7 @@ in ``keys/``, which backups have: a later restore without a gap must not forget 
 from pathlib import Path
 
 from caretrace.keys.private_file import write_private
+from caretrace.paths import exists
 from node.hospital.vault.inventory import RESTORED_SUFFIX
 from storage.files import make_folder, rename_durably
 
@@ -31,7 +32,7 @@ def read_restore_time(log_folder: Path) -> int | None:
 
 def migrate_restore_time(log_folder: Path) -> None:
     """Move the file from where releases up to 0.13.2 have written it."""
-    if (old := log_folder.with_suffix(RESTORED_SUFFIX)).exists() and not _file(log_folder).exists():
+    if exists(old := log_folder.with_suffix(RESTORED_SUFFIX)) and not exists(_file(log_folder)):
         rename_durably(old, _file(log_folder))
 
 

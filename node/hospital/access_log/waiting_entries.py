@@ -13,6 +13,7 @@ import msgspec
 
 from caretrace.keys.encryption import open_at_rest, seal_at_rest
 from caretrace.keys.private_file import write_private
+from caretrace.paths import glob
 from node.hospital.access_log.viewers import Viewer
 
 _SUBJECT = b"waiting entries"
@@ -42,7 +43,7 @@ def leave_waiting_entries(folder: Path, encryption_key: bytes, entries: WaitingE
 
 def waiting_files(folder: Path) -> list[Path]:
     """Return the files that are complete, the oldest first."""
-    return sorted(folder.glob(f"*{_SUFFIX}"))
+    return sorted(glob(folder, f"*{_SUFFIX}"))
 
 
 def read_waiting_entries(path: Path, encryption_secrets: Sequence[bytes]) -> WaitingEntries:

@@ -6,6 +6,7 @@ There they would be lost with the machine, and the next mount would hide their k
 from pathlib import Path
 
 from caretrace.keys.private_file import write_private
+from caretrace.paths import exists
 from node.hospital.backup.sets import BackupError, BackupFolder, read_backup_status
 from node.settings.config import Config
 from node.settings.home import Home
@@ -22,7 +23,7 @@ def is_folder_accepted(home: Home, backups: BackupFolder) -> bool:
     """Tell whether a folder has backups, is the home's first one, or is a new disk that the operator has accepted."""
     status = read_backup_status(home)
     is_first_backup = status.made_ms is None and status.restored_height is None
-    return is_first_backup or bool(backups.names()) or (backups.folder / _MARKER).exists()
+    return is_first_backup or bool(backups.names()) or exists(backups.folder / _MARKER)
 
 
 def require_accepted_folder(home: Home, backups: BackupFolder) -> None:

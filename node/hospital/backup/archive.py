@@ -15,6 +15,7 @@ import msgspec
 from pyrage import x25519
 
 from caretrace.keys.keyfile import KeyFile
+from caretrace.paths import exists, glob, is_dir, is_file
 from node.hospital.backup.encryption import decrypting_reader
 from node.hospital.backup.packing import add_tar_entry, extract_private_file
 from node.hospital.backup.sets import (
@@ -72,11 +73,11 @@ def write_archive(
     # The patients' database comes first, then the newest month. So no file refers to a checkpoint that a later one
     # lacks.
     log = (
-        path for path in sorted(home.access_log_folder.glob("*.db"), reverse=True) if ACCESS_LOG_FILE.match(path.name)
+        path for path in sorted(glob(home.access_log_folder, "*.db"), reverse=True) if ACCESS_LOG_FILE.match(path.name)
     )
     databases |= {f"keys/{LOG_PREFIX}{path.name}": path for path in log}
     for folder in (home.path, trade, home.access_log_folder):
-        for leftover in folder.glob(f"{SCRATCH}*"):
+        for leftover in glob(folder, f"{SCRATCH}*"):
             shutil.rmtree(leftover, ignore_errors=is_read_only(folder))
     with tarfile.open(fileobj=file, mode="w|") as archive:
         for files, add in ((_small_files(home, config), _add_small_file), (databases.items(), _add_database)):
@@ -120,7 +121,7 @@ def _add_small_file(archive: tarfile.TarFile, path: Path, name: str) -> None:
 
 
 def _add_database(archive: tarfile.TarFile, path: Path, name: str) -> None:
-    if path.exists():
+    if exists(path):
         with open_checked_copy(path) as copy:
             add_tar_entry(archive, name, copy)
 
@@ -181,7 +182,7 @@ def unpack_backup_set_with_fallback(
                 unpack_backup_set(backups, earlier, identities, lambda _: place, missing=missing, only=entry)
             except BackupError:
                 place(entry).unlink(missing_ok=True)
-        source = f"restored from the backup {earlier}" if place(entry).exists() else "no earlier backup has it"
+        source = f"restored from the backup {earlier}" if exists(place(entry)) else "no earlier backup has it"
         missing[archive_name_to_home_path(entry)] = f"{why}; {source}"
     return settings
 
@@ -256,7 +257,7 @@ def _small_files(home: Home, config: Config) -> Iterator[tuple[str, Path]]:
         home.waiting_entries_folder.name: home.waiting_entries_folder,
     }
     for folder, path in folders.items():
-        if not path.is_dir():
+        if not is_dir(path):
             continue
         listed = {ROW_KEYS, UNPACKED_KEYS}
         # Twice, because a running node of release 0.5.0 renames the key of a record when its block is committed.
@@ -267,4 +268,4 @@ def _small_files(home: Home, config: Config) -> Iterator[tuple[str, Path]]:
                 if name not in listed and not name.startswith(".")
             ]
             listed.update(names)
-            yield from ((f"{folder}/{name}", path / name) for name in names if (path / name).is_file())
+            yield from ((f"{folder}/{name}", path / name) for name in names if is_file(path / name))

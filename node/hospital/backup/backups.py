@@ -43,6 +43,7 @@ from pyrage import x25519
 from caretrace.keys.encryption import BlobError, CommitmentMismatchError, decrypt_stream
 from caretrace.keys.keyfile import create_key_file, load_key_file, public_key
 from caretrace.keys.private_file import private_writer, write_private
+from caretrace.paths import exists, glob, is_dir
 from caretrace.protocol.ids import IdKind
 from node.hospital.backup.archive import (
     OpenKeys,
@@ -185,7 +186,7 @@ def create_backup(
     _check_mounted(home, config)
     place = StorePaths.of(home, config)
     # The migration waits, so that no file becomes a row between the copies of both.
-    with backups.writing(), shared_lock(place.keys) if place.keys.is_dir() else nullcontext():
+    with backups.writing(), shared_lock(place.keys) if is_dir(place.keys) else nullcontext():
         check_folder_owner(backups, config.name, chain_id)
         if name in backups.names():
             raise BackupError("backup.busy", f"there is already a backup from this second: {name}")
@@ -209,7 +210,7 @@ def create_backup(
         )
         expire_journal(home, backups)
         unreadable = find_unreadable_sets(backups)
-        left = (each for each in overwritten if Path(each).stem not in unreadable and (backups.folder / each).exists())
+        left = (each for each in overwritten if Path(each).stem not in unreadable and exists(backups.folder / each))
         damage = unreadable | {each: _OVERWRITTEN for each in left if not is_file_intact(backups, each)}
     return replace(made, expired=gone, older_damage=damage)
 
@@ -279,7 +280,7 @@ def _copy_tombstones(home: Home, backups: BackupFolder, *, only_new: bool) -> di
     target = TombstoneFile(backups.folder)
     if only_new and target.try_add_new(source):
         return {}
-    if (home.path / TOMBSTONES).exists() and (why := find_corruption(home.path / TOMBSTONES)):
+    if exists(home.path / TOMBSTONES) and (why := find_corruption(home.path / TOMBSTONES)):
         return {TOMBSTONES: f"it is damaged: {why}"}
     target.add_all(source)
     return {}
@@ -519,7 +520,7 @@ def verify_decryption(
         unpack_backup_set_with_fallback(backups, name, identities, lambda _: home.path.joinpath, bad)
         content = backups.load(name)
         place = StorePaths.unpacked_in(home.path)
-        bad |= {path.name: why for path in home.path.glob("*/*.db") if (why := find_corruption(path))}
+        bad |= {path.name: why for path in glob(home.path, "*/*.db") if (why := find_corruption(path))}
         if content.store:
             bad |= restore_store(backups, content.store, identities, place)
         point, later = _replay_unpacked(backups, name, identities, home)
@@ -630,7 +631,7 @@ def restore_home(
         # Release 0.5.0 must take the folder for a missing disk, even before this release has run here.
         (place.keys / MARKER).unlink(missing_ok=True)
         mount_guards(home, config)["datakeys"].claim()
-    records = len(_key_files(place) if place.keys.is_dir() else ()) + (content.store.records if content.store else 0)
+    records = len(_key_files(place) if is_dir(place.keys) else ()) + (content.store.records if content.store else 0)
     if isinstance(config.vault, str) and (count := records - content.ciphertexts) > 0:
         lost[f"{count} of {records} records"] = "there is a data key but no ciphertext"
     keys_before = _count_data_keys(place)
@@ -707,7 +708,7 @@ def restore_file(
     chosen = backups.last_with(entry, newest)
     if kind_of_file(name) is None or ".." in name or chosen is None:
         raise BackupError("backup.not_found", f"no backup has a file {name}: type a name that caretrace health shows")
-    if path == home.key_file and path.exists() and not FileInventory(home, config).damaged([name]):
+    if path == home.key_file and exists(path) and not FileInventory(home, config).damaged([name]):
         raise BackupError(
             "backup.not_found", f"{name} is intact, and a backup may have older keys: it was not replaced"
         )
@@ -717,7 +718,7 @@ def restore_file(
         unpacked = Path(scratch, path.name)
         missing = dict[str, str]()
         unpack_backup_set(backups, chosen, identities, lambda _: lambda _: unpacked, missing=missing, only=entry)
-        if not unpacked.exists():
+        if not exists(unpacked):
             why = "".join(missing.values()) or f"the backup {chosen} has no file {name}"
             raise BackupError("backup.not_found", f"{why}: choose another backup with --set")
         with unpacked.open("rb") as file:
@@ -725,11 +726,11 @@ def restore_file(
         if path.match(SEARCH_LOG_FILES):
             backup_ms = backup_set_start_time(chosen).timestamp() * 1000
             write_private(path.with_suffix(RESTORED_SUFFIX), b"%d" % backup_ms, replace=True)
-        aside = home.path / "replaced" / f"{path.name}.{token_hex(4)}" if path.exists() else None
+        aside = home.path / "replaced" / f"{path.name}.{token_hex(4)}" if exists(path) else None
         remove_spool(home)  # Later entries would not fit the file in the newest backup.
         # SQLite would apply the old file's journal to the new one.
         for ending in ("-wal", "-shm", "-journal", ""):
-            if aside and Path(f"{path}{ending}").exists():
+            if aside and exists(Path(f"{path}{ending}")):
                 make_folder(aside.parent)
                 shutil.move(f"{path}{ending}", f"{aside}{ending}")
             Path(f"{path}{ending}").unlink(missing_ok=True)
@@ -741,7 +742,7 @@ def restore_file(
 def _check_empty(home: Home, config: Config, name: str) -> None:
     """Refuse to overwrite anything, except an interrupted restoration of the same set."""
     marker = home.path / _MARKER
-    if marker.exists():
+    if exists(marker):
         begun = marker.read_text()
         if begun != name:
             detail = f"{home.path} contains a part of the backup {begun}: restore that one, or remove the folder first"
@@ -749,7 +750,7 @@ def _check_empty(home: Home, config: Config, name: str) -> None:
         return
     vault = [config.vault] if isinstance(config.vault, str) else []
     for place in (home.path, *map(home.resolve, (config.data, config.data_keys, config.trade, config.store, *vault))):
-        if place.exists() and not _is_empty(place):
+        if exists(place) and not _is_empty(place):
             raise BackupError("home.exists", f"{place} exists and is not empty")
     home.path.mkdir(mode=0o700, parents=True, exist_ok=True)
     write_private(marker, name.encode(), replace=True)
@@ -757,7 +758,7 @@ def _check_empty(home: Home, config: Config, name: str) -> None:
 
 def _is_empty(path: Path) -> bool:
     """Tell whether a folder has no file. New disks may be mounted in it, each with its ``lost+found``."""
-    return path.is_dir() and all(each.name == "lost+found" or _is_empty(each) for each in path.iterdir())
+    return is_dir(path) and all(each.name == "lost+found" or _is_empty(each) for each in path.iterdir())
 
 
 def _fill_vault(vault: Vault, source: Vault, blobs: Mapping[str, int], progress: Progress) -> dict[str, str]:
@@ -835,13 +836,13 @@ def adopt_predecessor_backup(
         files = [load_key_file(path) for path in (unpacked.key_file, *unpacked.retired_key_files)]
         secrets = open_keys(files)
         # The old node's signing keys must not stay on this machine.
-        for path in unpacked.key_file.parent.glob("*.key"):
+        for path in glob(unpacked.key_file.parent, "*.key"):
             path.unlink()
         lost = _fill_vault(vault, backups.vault, content.blobs, progress)
         missing |= _fill_vault(vault, _vault_of_journal(unpacked), later, progress)
         shutil.rmtree(unpacked.path / "vault")
         for secret in secrets:
-            if not (path := home.retired_key_file(public_key("encryption", secret))).exists():
+            if not exists(path := home.retired_key_file(public_key("encryption", secret))):
                 create_key_file(path, "retired", {"encryption": secret}, own_passphrase)
         for folder in (backups.folder, unpacked.path):
             TombstoneFile(home.path).add(content.member, TombstoneFile(folder).of(content.member))
@@ -851,7 +852,7 @@ def adopt_predecessor_backup(
         # With more of the journal, the same set is a newer backup.
         until = datetime.fromtimestamp(point.until_ms // 1000, UTC).strftime(TIME_FORMAT)
         target = home.adopted_folder / f"{content.member}.{max(name, until)}"
-        if not target.exists():
+        if not exists(target):
             unpacked.path.rename(target)
     finally:
         shutil.rmtree(unpacked.path, ignore_errors=True)

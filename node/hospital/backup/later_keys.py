@@ -13,6 +13,7 @@ from tempfile import TemporaryDirectory
 from pyrage import x25519
 
 from caretrace.keys.keyfile import load_key_file
+from caretrace.paths import exists
 from node.hospital.backup.archive import unpack_backup_set
 from node.hospital.backup.journal.replay import ReplayTarget, replay_journal
 from node.hospital.backup.sets import BackupError, BackupFolder
@@ -29,7 +30,7 @@ def take_later_keys(backups: BackupFolder, name: str, identities: Sequence[x2551
             later = Home(Path(scratch))
             for pattern in ("keys/*.key", "keys/*.json", "card.json"):
                 unpack_backup_set(backups, newer, identities, lambda _: Path(scratch).joinpath, only=pattern)
-            if later.key_file.exists():
+            if exists(later.key_file):
                 # Without the other roots, this leaves out the store and the records.
                 target = ReplayTarget(later, {"home": later.path}, StorePaths.unpacked_in(later.path))
                 replay_journal(backups, newer, identities, target)
@@ -38,7 +39,7 @@ def take_later_keys(backups: BackupFolder, name: str, identities: Sequence[x2551
 
 
 def _install(later: Home, home: Home) -> bool:
-    if later.members_file.exists():
+    if exists(later.members_file):
         rename_durably(later.members_file, home.members_file)
     old, new = (load_key_file(each.key_file).public for each in (home, later))
     if old == new:
@@ -46,7 +47,7 @@ def _install(later: Home, home: Home) -> bool:
     # First, so that the node never votes with a key whose votes it has forgotten.
     data = home.resolve(load_config(home, os.environ).data)
     mark_votes_lost(data, new["node"], why_votes_are_lost(data, old["node"]))
-    for path in filter(Path.exists, (*later.retired_key_files, later.appointed_file, later.card_file, later.key_file)):
+    for path in filter(exists, (*later.retired_key_files, later.appointed_file, later.card_file, later.key_file)):
         rename_durably(path, home.path / path.relative_to(later.path))
     home.next_key_file.unlink(missing_ok=True)
     return True

@@ -3,6 +3,7 @@
 A folder lists only the sets that have a description, so it would look intact, and older than it was.
 """
 
+from caretrace.paths import glob
 from node.hospital.backup.sets import BackupFolder
 
 
@@ -13,7 +14,7 @@ def find_lost_sets(backups: BackupFolder) -> dict[str, str]:
     """
     # These files are written after the description, so they are listed before it: a backup may be running.
     sets = backups.folder / "sets"
-    completed = {path.stem for suffix in ("ledger", "archived") for path in sets.glob(f"[0-9]*Z.{suffix}")}
+    completed = {path.stem for suffix in ("ledger", "archived") for path in glob(sets, f"[0-9]*Z.{suffix}")}
     newest = max(backups.names(), default="")
     return {
         name: f"sets/{name}.json is missing, so it cannot be restored; copy that file again, or make a new backup"

@@ -7,6 +7,7 @@ fault. Rehearsals and test networks need no second place.
 
 from caretrace.hosts import is_loopback
 from caretrace.keys.keyfile import KeyFileDamagedError, load_key_file
+from caretrace.paths import exists
 from node.settings.config import Config, parse_multiaddr
 from node.settings.home import Home
 
@@ -17,7 +18,7 @@ def needs_backups(home: Home, config: Config) -> bool:
         return False
     is_reachable = not all(is_loopback(parse_multiaddr(each)[0]) for each in config.listen)
     try:
-        return is_reachable or (home.key_file.exists() and load_key_file(home.key_file).is_sealed)
+        return is_reachable or (exists(home.key_file) and load_key_file(home.key_file).is_sealed)
     except KeyFileDamagedError:
         return True  # Nothing shows that it is a test node. The watch of the home reports the file.
 

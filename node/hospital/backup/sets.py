@@ -33,6 +33,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from caretrace.keys.private_file import write_private
+from caretrace.paths import exists, glob, is_dir
 from caretrace.protocol.codec import MemberName
 from node.hospital.vault.folder import BLOB_NAME, PrivateFolder
 from node.hospital.vault.rows import SEGMENTS
@@ -256,7 +257,7 @@ class BackupFolder:
         folder = self.folder / "vault"
         return (
             [name for name in PrivateFolder.open_read_only(folder).names() if BLOB_NAME.match(name)]
-            if folder.is_dir()
+            if is_dir(folder)
             else []
         )
 
@@ -266,7 +267,7 @@ class BackupFolder:
 
     def _numbered_sets(self) -> list[tuple[int, str]]:
         try:
-            # Not ``glob``, which takes a folder that it cannot read for an empty one.
+            # Not ``glob``, which takes a folder that it may not read for an empty one.
             files = [path.name for path in (self.folder / "sets").iterdir()]
         except FileNotFoundError, NotADirectoryError:
             return []
@@ -328,7 +329,7 @@ class BackupFolder:
     def remove(self, name: str) -> None:
         """Remove a set, but not its ciphertext and months, which other sets may need."""
         self._file(name).unlink(missing_ok=True)
-        for path in [*(self.folder / "sets").glob(f"{name}.*")]:
+        for path in [*glob(self.folder / "sets", f"{name}.*")]:
             path.unlink()
 
     @contextmanager
@@ -404,9 +405,9 @@ def home_path_to_archive_name(name: str) -> str:
 
 def move_restored_access_log(keys: Path, folder: Path) -> None:
     """Move the access log's files from ``keys``, where a set has them, to their folder. No file is replaced."""
-    for path in sorted(keys.glob(f"{LOG_PREFIX}*.db")):
+    for path in sorted(glob(keys, f"{LOG_PREFIX}*.db")):
         name = path.name.removeprefix(LOG_PREFIX)
-        if ACCESS_LOG_FILE.match(name) and not (folder / name).exists():
+        if ACCESS_LOG_FILE.match(name) and not exists(folder / name):
             make_folder(folder)
             shutil.move(path, folder / name)
 

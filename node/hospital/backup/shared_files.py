@@ -20,6 +20,7 @@ import msgspec
 from pyrage import x25519
 
 from caretrace.keys.private_file import private_writer, write_private
+from caretrace.paths import exists, glob, is_file
 from node.hospital.backup.encryption import decrypting_reader, encrypt_to_file
 from node.hospital.backup.packing import (
     DIGEST_BYTES,
@@ -108,7 +109,7 @@ class IncrementalChunkWriter:
         if names := [name for chain in self._chains for name in chain]:
             write_private(self._backups.months_file(self._name), msgspec.json.encode(names), replace=True)
         newest = {self._digests_file(chain[-1]) for chain in self._chains}
-        for path in {*self._backups.months_folder.glob("*.pages")} - newest:
+        for path in {*glob(self._backups.months_folder, "*.pages")} - newest:
             path.unlink()
 
     def _begin(self, source: Path, entry: str, name: str) -> list[str]:
@@ -211,7 +212,7 @@ def chunks_of_sets(backups: BackupFolder, names: Collection[str]) -> list[str]:
     Raises:
         BackupError: the list of a set is damaged.
     """
-    lists = (path for path in map(backups.months_file, names) if path.exists())
+    lists = (path for path in map(backups.months_file, names) if exists(path))
     return [*dict.fromkeys(chunk for path in lists for chunk in parse_chunk_list(path.read_bytes(), path))]
 
 
@@ -233,7 +234,7 @@ def is_chunk_intact(path: Path) -> bool:
 def remove_unneeded_chunks(backups: BackupFolder) -> None:
     """Remove the chunks that no set needs, and the remains of interrupted copies."""
     needed = {Path(name).stem for name in chunks_of_sets(backups, backups.names())}
-    for path in backups.months_folder.glob("*"):
+    for path in glob(backups.months_folder, "*"):
         if _FILE_OF_CHUNK.search(path.name) and path.stem not in needed:
             path.unlink()
 
@@ -269,7 +270,7 @@ def reassemble_file(
 
 @contextmanager
 def _decrypted_chunk(path: Path, identities: Sequence[x25519.Identity]) -> Iterator[IO[bytes]]:
-    if not path.is_file():
+    if not is_file(path):
         raise BackupError("backup.not_found", f"{path} is missing")
     with path.open("rb") as file, decrypting_reader(file, identities) as plain:
         yield plain

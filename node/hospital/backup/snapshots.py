@@ -9,6 +9,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import IO
 
+from caretrace.paths import exists
 from node.hospital.backup.sets import BackupError
 from node.hospital.vault.folder import probe_write_error
 from storage.sqlite import BUSY_S, find_corruption, is_corruption_error
@@ -99,7 +100,7 @@ def is_read_only(folder: Path) -> bool:
 
 def _copy_files(database: Path, copy: Path) -> Path:
     """Copy a database and its WAL, because SQLite cannot always open them on a read-only disk."""
-    endings = [ending for ending in ("", "-wal", "-journal") if Path(f"{database}{ending}").exists()]
+    endings = [ending for ending in ("", "-wal", "-journal") if exists(Path(f"{database}{ending}"))]
 
     def changed() -> list[int]:
         return [Path(f"{database}{ending}").stat().st_mtime_ns for ending in endings]

@@ -41,6 +41,7 @@ from nacl.utils import random
 from pyrage import x25519
 
 from caretrace.keys.private_file import private_writer, write_private
+from caretrace.paths import glob, is_file
 from node.hospital.backup.chunk_cache import (
     REREAD_CHUNKS,
     UnchangedChunkCache,
@@ -353,7 +354,7 @@ def damaged_store_files(backups: BackupFolder, sets: Iterable[str]) -> dict[str,
 
 def remove_unneeded_store_files(backups: BackupFolder, sets: Sequence[BackupSetOutline]) -> None:
     """Remove the rows and keys that none of ``sets`` needs, and the remains of interrupted copies."""
-    for path in {*backups.rows_folder.glob("*"), *backups.keys_folder.glob("*")} - _needed_files(backups, sets):
+    for path in {*glob(backups.rows_folder, "*"), *glob(backups.keys_folder, "*")} - _needed_files(backups, sets):
         if _OWN_FILE.fullmatch(path.name):
             path.unlink()
 
@@ -383,7 +384,7 @@ def restore_store(
     header = new_key_file_header()
 
     def read(path: Path) -> bytes:
-        data = path.read_bytes() if path.is_file() else b""
+        data = path.read_bytes() if is_file(path) else b""
         if sha256(data).hexdigest() != path.name:
             bad[str(path.relative_to(backups.folder))] = "it is missing or damaged, so records or names are lost"
         return data
@@ -391,7 +392,7 @@ def restore_store(
     with translate_store_errors():
         make_folder(paths.keys)
         paths.remove_database()
-        shred_files([*paths.keys.glob(f".{paths.key_file.name}*")])
+        shred_files([*glob(paths.keys, f".{paths.key_file.name}*")])
         with private_writer(paths.key_file, replace=True) as file:
             for number, piece in enumerate(copy.keys):
                 try:
@@ -443,7 +444,7 @@ def _recover_rows(
     Rows never change, and only the right one decrypts with this set's key. So no outdated or erased row returns.
     """
     missing = {**missing_rows}
-    for path in backups.rows_folder.glob("[0-9a-f]" * 64):
+    for path in glob(backups.rows_folder, "[0-9a-f]" * 64):
         if not missing:
             break
         try:

@@ -17,6 +17,7 @@ import trio
 from nacl.utils import random
 
 from caretrace.keys.private_file import sync_folder, write_private
+from caretrace.paths import exists, glob, is_dir
 from caretrace.protocol.codec import DecodeError, Value, encode
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.signatures import SigningKey, public_key_of
@@ -101,7 +102,7 @@ class TransactionOutbox(Worker[Path]):
     @override
     async def pending_jobs(self) -> list[Path]:
         """Return the files of the stored transactions."""
-        return await in_thread(lambda: sorted(self._folder.glob("[0-9a-f]*")), reads_only=True)
+        return await in_thread(lambda: sorted(glob(self._folder, "[0-9a-f]*")), reads_only=True)
 
     @override
     async def work(self, keys: Sequence[Path]) -> list[Path]:
@@ -112,7 +113,7 @@ class TransactionOutbox(Worker[Path]):
         for path in keys:
             try:
                 await self._resubmit(path)
-                if not await in_thread(path.exists, reads_only=True):
+                if not await in_thread(exists, path, reads_only=True):
                     continue
             except OSError as error:
                 log.warning("cannot use the stored transaction %s: %s", path, error.strerror)
@@ -166,7 +167,7 @@ class TransactionOutbox(Worker[Path]):
 
     def _write(self, transactions: Mapping[Path, Transaction], *, is_durable: bool = True) -> None:
         try:
-            if not self._folder.is_dir():
+            if not is_dir(self._folder):
                 self._folder.mkdir(mode=0o700)
                 sync_folder(self._folder.parent)
             for path, signed in transactions.items():

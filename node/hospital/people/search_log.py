@@ -10,6 +10,7 @@ import msgspec
 
 from caretrace.keys.encryption import SealError, open_at_rest, seal_at_rest
 from caretrace.keys.private_file import sync_folder
+from caretrace.paths import exists, glob
 from node.hospital.member.custodian import Custodian
 from node.hospital.vault.errors import VaultUnreachableError
 from node.hospital.vault.inventory import RESTORED_SUFFIX
@@ -88,17 +89,17 @@ class PatientSearchLog:
 
     def files(self) -> list[Path]:
         """Return the files of the days, the newest first."""
-        return sorted(self._folder.glob(_NOTES_FILE.format("*")), reverse=True)
+        return sorted(glob(self._folder, _NOTES_FILE.format("*")), reverse=True)
 
     def restored_files(self) -> dict[Path, int]:
         """Return the files that may name forgotten patients again, each with its backup's time in milliseconds."""
         try:
             marks = {
-                each.with_suffix(".sealed"): each.read_bytes() for each in self._folder.glob(f"*{RESTORED_SUFFIX}")
+                each.with_suffix(".sealed"): each.read_bytes() for each in glob(self._folder, f"*{RESTORED_SUFFIX}")
             }
         except OSError as error:
             raise SearchLogError(f"the node cannot read {error.filename}: {error.strerror}") from None
-        return {path: int(mark) if mark.isdigit() else 0 for path, mark in marks.items() if path.exists()}
+        return {path: int(mark) if mark.isdigit() else 0 for path, mark in marks.items() if exists(path)}
 
     def mark_redacted(self, path: Path) -> None:
         """Remove a file from the ``restored_files``."""

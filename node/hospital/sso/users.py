@@ -39,6 +39,7 @@ from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import SealError, open_at_rest, seal_at_rest
 from caretrace.keys.keyfile import public_key
 from caretrace.keys.private_file import sync_folder
+from caretrace.paths import is_dir
 from caretrace.protocol.access import ReceiveReads
 from caretrace.protocol.block import Outcome
 from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value, encode
@@ -217,7 +218,7 @@ class StaffKeyStore:
 
 def load_staff_keys(folder: Path, encryption_secrets: Sequence[bytes]) -> list[StaffSecretKeys]:
     """Return the keys of everybody who has logged in at this node."""
-    if not folder.is_dir():
+    if not is_dir(folder):
         return []
     return list(StaffKeyStore(PrivateFolder.open_read_only(folder), b"", encryption_secrets, lambda _: None).all())
 

@@ -27,6 +27,7 @@ import obstore
 from obstore.exceptions import AlreadyExistsError, BaseError
 from obstore.store import S3Store
 
+from caretrace.paths import exists
 from node import http_client
 from node.hospital.vault.errors import (
     BlobNotFoundError,
@@ -262,7 +263,7 @@ class S3Bucket:
         with self._lock:
             is_under_way = name in self._under_way
         is_due = monotonic() >= self._kept.get(name, float("-inf")) + _LOCKED_AGAIN_S
-        return is_due and not is_under_way and (self._notes / name).exists()
+        return is_due and not is_under_way and exists(self._notes / name)
 
     def lengths(self) -> dict[str, int]:
         """Return the length of every object. This method and the next four are for backups, with one object a file."""

@@ -22,6 +22,7 @@ import msgspec
 
 from caretrace.keys.keyfile import KeyFileDamagedError, KeyFileError, load_key_file
 from caretrace.keys.private_file import write_private
+from caretrace.paths import exists, glob
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.genesis import GenesisError, load_file
 from caretrace.protocol.ids import IdKind
@@ -172,7 +173,7 @@ class FileInventory:
         for kind in KINDS:
             folder = kind.pattern.rpartition("/")[0]
             path = self.path_of(kind.pattern)
-            names = (each.name for each in path.parent.glob(path.name) if not each.name.endswith(PART))
+            names = (each.name for each in glob(path.parent, path.name) if not each.name.endswith(PART))
             yield from ((f"{folder}/{name}".lstrip("/"), kind) for name in names if not name.startswith("."))
 
     def lost(self, now_month: str) -> dict[str, DataLoss]:
@@ -242,7 +243,7 @@ class FileInventory:
         with suppress(OSError):
             if not lines:
                 path.unlink(missing_ok=True)
-            elif not path.exists() or path.read_bytes() != lines:
+            elif not exists(path) or path.read_bytes() != lines:
                 write_private(path, lines, replace=True)
 
     def _is_expired(self, name: str, now_month: str) -> bool:
@@ -285,7 +286,7 @@ class FileInventory:
             return str(error.strerror)
         except sqlite3.Error as error:
             is_busy = error.sqlite_errorcode & 0xFF in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED)
-            return "" if is_busy or not self.path_of(name).exists() else str(error)
+            return "" if is_busy or not exists(self.path_of(name)) else str(error)
 
 
 def _difference(listed: str, mark: str | None) -> str:

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import override
 
 from caretrace.keys.private_file import write_private
+from caretrace.paths import exists
 from node.hospital.vault.errors import DiskMissingError
 from node.hospital.vault.folder import AtomicFileWriter, PrivateFolder
 from node.settings.config import Config
@@ -67,7 +68,7 @@ class MountGuard:
             # Write the marker first, because a ``.used`` file without a marker means that the disk is missing.
             if not self._is_marked():
                 write_private(self.path / MARKER, MARKER_TEXT, replace=True)
-            if not self.note.exists():
+            if not exists(self.note):
                 write_private(self.note, f"{self.path}\n".encode(), replace=True)
         except OSError as error:
             log.warning("%s has no marker yet, so a missing disk would not be noticed: %s", self.path, error)

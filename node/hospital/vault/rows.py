@@ -26,6 +26,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from nacl.utils import random
 
+from caretrace.paths import is_dir
 from node.hospital.vault.errors import RowDamagedError, VaultFullError, VaultUnreachableError
 from storage.sqlite import FileSchema
 
@@ -234,7 +235,7 @@ def exclusive_lock(path: Path, wait_s: float, busy: str) -> Iterator[None]:
     Raises:
         VaultUnreachableError: a backup holds it for longer than ``wait_s``. The message is ``busy``.
     """
-    descriptor = os.open(path, os.O_RDONLY if path.is_dir() else os.O_RDWR)
+    descriptor = os.open(path, os.O_RDONLY if is_dir(path) else os.O_RDWR)
     until = monotonic() + wait_s
     try:
         while True:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from caretrace.paths import exists
 from node.hospital.vault.errors import VaultFullError, VaultUnreachableError
 from storage.sqlite import FileSchema
 
@@ -13,7 +14,7 @@ from storage.sqlite import FileSchema
 def move_restored_files(keys: Path, *paths: Path) -> None:
     """Move files from ``keys``, where a backup has them, to their places."""
     for path in paths:
-        if (keys / path.name).exists() and not path.exists():
+        if exists(keys / path.name) and not exists(path):
             shutil.move(keys / path.name, path)
 
 

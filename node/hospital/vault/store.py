@@ -38,6 +38,7 @@ from threading import Lock, RLock, local
 from typing import cast
 from weakref import WeakValueDictionary
 
+from caretrace.paths import exists, is_dir
 from node.hospital.vault.errors import (
     DatabaseDamagedError,
     RowDamagedError,
@@ -491,7 +492,7 @@ class CustodyStore:
     def file_names(self) -> Iterator[str]:
         """Yield the names of the files that have not become rows yet."""
         self.place.require_mounted()
-        if self.has_files and self.place.keys.is_dir():
+        if self.has_files and is_dir(self.place.keys):
             with translate_store_errors(), os.scandir(self.place.keys) as entries:
                 yield from (entry.name for entry in entries if NAME.match(entry.name))
 
@@ -514,7 +515,7 @@ class CustodyStore:
         self._mark_changed(contents)
 
     def _may_be_file(self, name: str) -> bool:
-        return row_kind(name) != BLOB and (self.place.keys / name).exists()
+        return row_kind(name) != BLOB and exists(self.place.keys / name)
 
     def _file(self, name: str) -> bytes | None:
         try:
@@ -677,7 +678,7 @@ class CustodyStore:
             self._close_files()
             paths.require_mounted()
             paths.finish_unpacking()
-            if not to_write and not paths.exists():
+            if not to_write and not paths.has_a_file():
                 return None
             try:
                 with translate_store_errors():

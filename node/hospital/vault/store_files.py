@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from caretrace.keys.private_file import sync_folder, write_private
+from caretrace.paths import exists, is_dir
 from node.hospital.vault.errors import (
     DatabaseDamagedError,
     RowDamagedError,
@@ -72,7 +73,7 @@ class StorePaths:
         folder = home.resolve(config.store or STORE)
         needed = [mounts["datakeys"]]
         # A home that has had its vault in an object store keeps the database where it is.
-        if not config.store and "vault" in mounts and not (folder / DATABASE).exists():
+        if not config.store and "vault" in mounts and not exists(folder / DATABASE):
             folder = mounts["vault"].path / STORE
             needed.append(mounts["vault"])
         return cls(folder, mounts["datakeys"].path, tuple(needed))
@@ -97,9 +98,9 @@ class StorePaths:
         for mount in self.mounts:
             mount.require()
 
-    def exists(self) -> bool:
+    def has_a_file(self) -> bool:
         """Tell whether one of the two files exists."""
-        return self.key_file.exists() or self.database.exists()
+        return exists(self.key_file) or exists(self.database)
 
     def remove_database(self) -> None:
         """Remove the database with its write-ahead log."""
@@ -109,9 +110,9 @@ class StorePaths:
     def finish_unpacking(self) -> None:
         """Remove a store whose rows an earlier release has all written as files. They then become rows again."""
         keys = self.keys / UNPACKED_KEYS
-        if keys.exists():
+        if exists(keys):
             self.remove_database()
-            if self.folder.is_dir():
+            if is_dir(self.folder):
                 sync_folder(self.folder)
                 if not any(self.folder.iterdir()) and not self.folder.is_mount():
                     self.folder.rmdir()
@@ -161,7 +162,7 @@ def count_data_keys_and_blob_rows(database: sqlite3.Connection) -> tuple[int, in
 
 def open_or_create_database(path: Path) -> sqlite3.Connection:
     """Open a database for writing, and create it if it is missing."""
-    is_new = not path.exists()
+    is_new = not exists(path)
     database = SCHEMA.open(path)
     if is_new:
         sync_folder(path.parent)
@@ -194,8 +195,8 @@ class StoreFiles:
         """
         self._place = paths
         self._paths = str(paths.key_file), str(paths.database)  # Each read looks at them.
-        if not paths.key_file.exists():
-            if paths.database.exists() or not writable:
+        if not exists(paths.key_file):
+            if exists(paths.database) or not writable:
                 raise StoreMismatchError(f"the key file {paths.key_file} is missing; {REPAIR}")
             make_folder(paths.keys)
             # By a rename, not a link: a crash must not leave a second name, which would be shredded as a leftover.
@@ -203,14 +204,14 @@ class StoreFiles:
         with ExitStack() as opened:
             self.keys = keys = opened.enter_context(closing(RowKeyFile(paths.key_file, writable=writable)))
             may_be_new = writable and keys.is_unused
-            if not paths.database.exists() and not may_be_new:
+            if not exists(paths.database) and not may_be_new:
                 raise StoreOutdatedError(f"the database {paths.database} is missing; {REPAIR}")
             self.writer = opened.enter_context(closing(open_or_create_database(paths.database))) if writable else None
             if self.writer and may_be_new and read_store_metadata(self.writer, "identity") in (None, keys.identity):
                 bind_database_to_key_file(self.writer, keys)
             self.reader = opened.enter_context(closing(self._open_reader()))
             self._check()
-            if writable and (paths.keys / MARKER).exists():
+            if writable and exists(paths.keys / MARKER):
                 # Older releases then take the disk for missing. With it, they would confirm erasures of living keys.
                 (paths.keys / MARKER).unlink()
                 sync_folder(paths.keys)
@@ -274,8 +275,8 @@ class StoreFiles:
 
 def is_store_unused(paths: StorePaths) -> bool:
     """Tell whether a store has never had a row, because its creation has failed or has not begun."""
-    if not paths.key_file.exists():
-        return not paths.database.exists()
+    if not exists(paths.key_file):
+        return not exists(paths.database)
     with closing(RowKeyFile(paths.key_file, writable=False)) as keys:
         return keys.is_unused
 

@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 import msgspec
 from nacl.utils import random
 
+from caretrace.paths import exists
 from node.hospital.vault.errors import VaultFullError, VaultUnreachableError
 from storage import journal
 from storage.sqlite import FileSchema
@@ -274,7 +275,7 @@ class TombstoneFile:
         """Run a query once for each set of parameters. A ``derived_table`` that it reads may not exist yet."""
         with self._errors():
             # An empty file is being created at this moment.
-            if not parameters or not self._path.exists() or not self._path.stat().st_size:
+            if not parameters or not exists(self._path) or not self._path.stat().st_size:
                 return []
             # Only a writer can undo the transaction that a crash has left. Backups may be on a read-only disk.
             is_writable = os.access(self._path, os.W_OK)

@@ -19,6 +19,8 @@ from starlette.middleware.gzip import GZipMiddleware
 from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from caretrace.paths import rglob
+
 FOLDER = Path(__file__).resolve().parents[2] / "web"
 DIGEST_HEADER = "caretrace-pages"
 _LASTING = "/files/"
@@ -76,7 +78,7 @@ class WebFiles:
     """The files of a folder by the paths at which they are served, and their digest. Requests can reach no others."""
 
     def __init__(self, folder: Path) -> None:
-        paths = (path for path in sorted(folder.rglob("*")) if path.suffix in _MEDIA_TYPES)
+        paths = (path for path in sorted(rglob(folder, "*")) if path.suffix in _MEDIA_TYPES)
         named = {f"/{path.relative_to(folder).as_posix()}": path for path in paths}
         files = {name: _File(name, path.read_bytes()) for name, path in named.items() if name not in _LEFT_OUT}
         # Browsers keep a file together with its headers, so the digest covers those too.

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from caretrace.keys.private_file import write_private
+from caretrace.paths import exists, is_dir
 from node.hospital.backup.journal.entries import JournalDamagedError, decode_file, encode_file
 from storage.files import make_folder
 
@@ -76,7 +77,7 @@ def send_entries(folder: Path, bucket: S3Bucket | None, name: str, entries: Sequ
         OSError, VaultError, JournalDamagedError: it may exist or not.
     """
     path = folder / name
-    if not path.parent.is_dir():
+    if not is_dir(path.parent):
         (folder / "sets").stat()  # Never write into the empty mount point of a share.
         make_folder(path.parent)
     data = encode_file(entries)
@@ -108,7 +109,7 @@ def download_journal(bucket: S3Bucket, lengths: Mapping[str, int], folder: Path)
     lacking = {
         name: length
         for name, length in lengths.items()
-        if JOURNAL_FILE.match(name) and not ((folder / name).exists() and (folder / name).stat().st_size == length)
+        if JOURNAL_FILE.match(name) and not (exists(folder / name) and (folder / name).stat().st_size == length)
     }
 
     def fetch(name: str) -> None:

@@ -17,6 +17,7 @@ from threading import Condition
 from time import monotonic
 from typing import TYPE_CHECKING
 
+from caretrace.paths import is_dir
 from node.hospital.backup.journal.destination import (
     JOURNAL_FOLDER,
     OldCopyError,
@@ -171,8 +172,8 @@ class Sender:
             if max(file_numbers(self._folder, self._chain), default=0) > self._synced:
                 raise OldCopyError
             self._is_checked = True
-        is_gone = self._sent and self.has_backup and not (self._folder / JOURNAL_FOLDER / self._chain).is_dir()
-        if is_gone and (self._folder / "sets").is_dir():  # A new disk is mounted there.
+        is_gone = self._sent and self.has_backup and not is_dir(self._folder / JOURNAL_FOLDER / self._chain)
+        if is_gone and is_dir(self._folder / "sets"):  # A new disk is mounted there.
             self._spool.save_flags(has_backup=False, is_old_copy=False)
             with self._changed:
                 self._fall_behind(f"{self._folder} has lost the journal")

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 
 from caretrace.keys.private_file import write_private
+from caretrace.paths import glob
 from node.hospital.backup.journal.destination import (
     JOURNAL_FILE,
     JOURNAL_FOLDER,
@@ -104,12 +105,12 @@ def expire_journal(home: Home, backups: BackupFolder) -> None:
     needed = _first_needed(backups)
     if chain := load_chain(home):
         needed.setdefault(chain.name, 0)  # It has begun during this backup. The next one needs its last entries.
-    for folder in (backups.folder / JOURNAL_FOLDER).glob("[0-9a-f]" * 16):
+    for folder in glob(backups.folder / JOURNAL_FOLDER, "[0-9a-f]" * 16):
         numbers = [*file_numbers(backups.folder, folder.name)]
         for number in _unneeded(numbers, needed.get(folder.name)):
             (folder / f"{number:016}").unlink(missing_ok=True)
         if folder.name not in needed:
-            for part in folder.glob(".*.part"):
+            for part in glob(folder, ".*.part"):
                 part.unlink(missing_ok=True)
             with suppress(OSError):  # A node may have begun this chain just now.
                 folder.rmdir()

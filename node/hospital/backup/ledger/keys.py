@@ -15,6 +15,7 @@ from pyrage import x25519
 
 from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import write_private
+from caretrace.paths import glob
 from node.hospital.backup.ledger.segments import UNENCRYPTED
 from node.settings.home import Home
 
@@ -47,7 +48,7 @@ def prepare_encryption(home: Home, recipients: Sequence[x25519.Recipient]) -> Ar
 
 def load_archive_keys(home: Home) -> list[x25519.Identity]:
     """Return a home's archive keys. A damaged one is left out, so the next backup writes its segments again."""
-    return list(filter(None, map(_read_key, home.key_file.parent.glob("archive-*.key"))))
+    return list(filter(None, map(_read_key, glob(home.key_file.parent, "archive-*.key"))))
 
 
 def _read_key(path: Path) -> x25519.Identity | None:

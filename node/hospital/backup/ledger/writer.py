@@ -27,6 +27,7 @@ from typing import NamedTuple, Protocol
 from msgspec.structs import replace
 
 from caretrace.keys.private_file import write_private
+from caretrace.paths import exists, glob
 from caretrace.protocol.block import Header
 from caretrace.protocol.epochs import Epochs
 from node.hospital.backup.ledger.keys import ArchiveEncryption
@@ -89,7 +90,7 @@ def locked_archive(folder: Path) -> Iterator[None]:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise BackupError("backup.busy", f"another process is adding blocks to {folder}") from None
-        for leftover in folder.glob(".[0-9]*-[0-9]*.part"):
+        for leftover in glob(folder, ".[0-9]*-[0-9]*.part"):
             leftover.unlink()
         yield
     finally:
@@ -148,7 +149,7 @@ class ArchiveWriter:
 
     def _set_damaged_segments_aside(self) -> None:
         stamp = self._folder / _CHECKED
-        checked_ns = stamp.stat().st_mtime_ns if stamp.exists() else 0
+        checked_ns = stamp.stat().st_mtime_ns if exists(stamp) else 0
         for segment in list_segments(self._folder):
             if segment.kind != DAMAGED and (self._folder / segment.name).stat().st_mtime_ns > checked_ns:
                 self._check(segment)

@@ -34,6 +34,7 @@ from urllib.parse import parse_qsl, quote, urlencode, urljoin, urlsplit
 import msgspec
 
 from caretrace.keys.private_file import private_writer, write_private
+from caretrace.paths import exists, glob, is_dir
 from caretrace.protocol.codes import CATEGORIES
 from caretrace.text import EncodingError, decode_text
 from node.formats.analysis.bundles import INLINED_TYPES
@@ -110,7 +111,7 @@ def fetch_export(
         {"_type": ",".join(request.kinds)} | ({"_since": request.since} if request.since else {}), safe=","
     )
     url = f"{ehr.base}/{level}/$export?{query}"
-    if not job.exists():
+    if not exists(job):
         reply = ehr.request(url, {"Prefer": "respond-async"})
         if reply.status != 202 or not reply.headers.get("Content-Location"):
             raise EhrRefusedError(f"the EHR has not started an export: status {reply.status} without Content-Location")
@@ -123,11 +124,11 @@ def fetch_export(
     lists = {"output": manifest.output, "deleted": manifest.deleted, "error": manifest.error}
     files = {f"{kind}-{place}.ndjson": each for kind, some in lists.items() for place, each in enumerate(some or (), 1)}
     for name, each in files.items():
-        if not (folder / name).exists():
+        if not exists(folder / name):
             with private_writer(folder / name, replace=False) as file:
                 ehr.download(each.url, file, with_token=manifest.requires_access_token)
         _require_count(folder / name, each.count)
-    own_request = started_with.read_text() if started_with.exists() else ""
+    own_request = started_with.read_text() if exists(started_with) else ""
     # The addresses of the files may be secrets.
     kept = {"transactionTime": manifest.transaction_time, "request": manifest.request or own_request}
     write_private(folder / MANIFEST, msgspec.json.encode(kept), replace=True)
@@ -145,7 +146,7 @@ def patients_in_download(folder: Path, system: str) -> list[str]:
     A patient is an MRN of ``system``. An export of changes may lack her Patient resource: then she is ``|ID``.
     """
     found = dict[str, str]()
-    for resource in _readable_resources(sorted(folder.glob("output-*.ndjson"))):
+    for resource in _readable_resources(sorted(glob(folder, "output-*.ndjson"))):
         if resource.get("resourceType") == "Patient":
             mrns = EhrPerson((resource,), "").mrns(system)
             found[f"Patient/{resource.get('id')}"] = next(iter(mrns), f"|{resource.get('id')}")
@@ -246,13 +247,13 @@ class BulkExportFileIndex:
             InvalidExportError: there is none, or one is compressed or in UTF-16.
         """
         self._encoding = encoding
-        listed = sorted(path.iterdir()) if path.is_dir() else []
+        listed = sorted(path.iterdir()) if is_dir(path) else []
         self._paths = [each for each in listed if _is_export_file(each)] if listed else [path]
         if packed := [each.name for each in listed if each.suffix.lower() in (".gz", ".zip")]:
             raise InvalidExportError(f"{path} has the compressed file {packed[0]}; unpack it first")
         if path / JOB in listed:
             raise InvalidExportError(f"{path} has only a part of an export; run caretrace source export again")
-        if path / MANIFEST not in listed and (not self._paths or self._paths[0].is_dir()):
+        if path / MANIFEST not in listed and (not self._paths or is_dir(self._paths[0])):
             raise InvalidExportError(f"{path} contains no .ndjson file")
         self.faults = list[str]()
         self.fault_count = 0

@@ -12,6 +12,7 @@ from joserfc import jwt
 from joserfc.jwk import ECKey, RSAKey
 
 from caretrace.keys.private_file import read_private, write_private
+from caretrace.paths import exists
 
 KEY_BITS = 3072
 KEY_BITS_MIN = 2048
@@ -27,7 +28,7 @@ def create_missing_client_keys(path: Path) -> list[Path]:
 
     SMART lets an EHR accept only RS384 or only ES384, so a client needs both.
     """
-    created = [each for each in (path, _beside(path)) if not each.exists()]
+    created = [each for each in (path, _beside(path)) if not exists(each)]
     for each in created:
         key = RSAKey.generate_key(KEY_BITS) if each == path else ECKey.generate_key("P-384")
         write_private(each, key.as_pem(private=True), replace=False)
@@ -40,7 +41,7 @@ def load_keys(path: Path) -> dict[str, Key]:
     Raises:
         OSError, ValueError: that file is missing, or a file is not private or has no usable key.
     """
-    keys = [_load(path), *([_load(_beside(path))] if _beside(path).exists() else ())]
+    keys = [_load(path), *([_load(_beside(path))] if exists(_beside(path)) else ())]
     return {_algorithm(each): each for each in keys}
 
 

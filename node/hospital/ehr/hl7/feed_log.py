@@ -13,6 +13,7 @@ import trio
 
 from caretrace.answers.source import FeedSender
 from caretrace.answers.status import NodeCondition
+from caretrace.paths import exists
 from node.conditions import CONDITIONS, report_condition
 from node.formats.fhir.patient_matching import sanitise_text
 from node.formats.hl7v2.events import msh_fields_of
@@ -73,7 +74,7 @@ class FeedLog(SingleJobWorker):
         self._unsaved = deque[Arrival | Departure](maxlen=UNSAVED_MAX)
         self._using_file = trio.Lock()
         self._problem = ""
-        if file.path.exists():
+        if exists(file.path):
             with self._recording_problem():
                 self._senders = file.read_senders()
 

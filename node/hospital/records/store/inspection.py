@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 
 from caretrace.keys.encryption import BlobError, SealError
+from caretrace.paths import exists, glob
 from node.hospital.records.store.erasure import destroy_record
 from node.hospital.records.store.held_records import DamagedRecord, HeldRecords, IntegrityReport
 from node.hospital.records.store.lost_exclusions import content_digest, is_version_lost
@@ -220,10 +221,10 @@ class VaultVerifier:
 
 def _rows_in(backup: Path, own: Path, tell: Callable[[], None]) -> Iterator[tuple[int, bytes]]:
     """Yield the encrypted rows in the vault of a backup, or in an earlier vault folder."""
-    for path in (backup / SEGMENTS).glob("[0-9a-f]" * 64):
+    for path in glob(backup / SEGMENTS, "[0-9a-f]" * 64):
         tell()
         yield from unpack_rows(path.read_bytes())
-    if (path := backup / STORE / DATABASE).exists() and path.resolve() != own.resolve():
+    if exists(path := backup / STORE / DATABASE) and path.resolve() != own.resolve():
         with closing(SCHEMA.open_read_only(path, is_changing=False)) as database:
             for row in database.execute("SELECT slot, sealed FROM items"):
                 tell()

@@ -27,6 +27,7 @@ from typing import override
 
 from caretrace.keys.encryption import SealError
 from caretrace.keys.private_file import write_private
+from caretrace.paths import exists
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import Transaction, registered_records
 from node.hospital.member.context import MemberContext
@@ -170,7 +171,7 @@ class VaultScrubber(Worker[bytes]):
             self._has_looked_back = True
         known = tuple(self.missing)
         await self._check_all((*(each for each in known if each in self._lost), *known[:AGAIN_MAX], *self._newest))
-        if self._restored.exists():
+        if exists(self._restored):
             await self._check_all(self._held.after(None))
             await in_thread(self._write_list)
             self._restored.unlink(missing_ok=True)
