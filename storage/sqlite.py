@@ -41,7 +41,7 @@ class FileSchema:
         tables: the SQL that creates version 0. It also runs on existing files of that version: use ``IF NOT EXISTS``.
         migrations: each one leads to the next version, in one transaction. Never change one that was released.
         journal: ``DELETE`` suits a file that is opened for one transaction at a time.
-        pragmas: settings of each connection, such as ``secure_delete = ON``.
+        pragmas: settings of each connection, such as ``cache_size = -16384``.
         page_bytes: the size of a page in a new file.
         is_journaled: False only if no restore needs the file, or its changes enter the journal in another way.
     """
@@ -71,7 +71,8 @@ class FileSchema:
             if not connection.execute("PRAGMA page_count").fetchone()[0]:
                 connection.execute(f"PRAGMA page_size = {self.page_bytes}")
                 connection.execute(f"PRAGMA application_id = {secrets.randbelow((1 << 31) - 1) + 1}")
-            for pragma in (f"journal_mode = {self.journal}", "synchronous = FULL", *self.pragmas):
+            # Only some builds of SQLite overwrite deleted rows by default.
+            for pragma in (f"journal_mode = {self.journal}", "synchronous = FULL", "secure_delete = ON", *self.pragmas):
                 connection.execute(f"PRAGMA {pragma}")
             if version == 0:
                 connection.executescript(self.tables)

@@ -39,8 +39,8 @@ def _unescape(text: str) -> str:
 
 class _TextCollector(HTMLParser):
     # In XML, a ``title`` or a ``textarea`` has elements too. HTML would take them for its text.
-    CDATA_CONTENT_ELEMENTS = ("script", "style")
-    RCDATA_CONTENT_ELEMENTS = ()
+    CDATA_CONTENT_ELEMENTS = ("script", "style")  # type: ignore[misc]
+    RCDATA_CONTENT_ELEMENTS = ()  # type: ignore[misc]
 
     def __init__(self) -> None:
         super().__init__()
@@ -67,9 +67,13 @@ class _TextCollector(HTMLParser):
 
     @override
     def handle_comment(self, data: str) -> None:
-        if data.startswith("["):  # Word's <![endif]> ends the bullet of a list.
-            self.text.append("\n")
         self.asides[data] = None
+
+    @override
+    def parse_html_declaration(self, i: int) -> int:
+        if self.rawdata.startswith("<![", i):  # Word's <![endif]> ends the bullet of a list.
+            self.text.append("\n")
+        return super().parse_html_declaration(i)
 
     @override
     def handle_pi(self, data: str) -> None:

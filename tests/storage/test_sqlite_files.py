@@ -78,3 +78,15 @@ def test_another_kind_of_file_is_named_as_damaged(path):
 
     with pytest.raises(FileDamagedError, match=r"notes\.db"):
         FIRST.open(path)
+
+
+def test_a_deleted_row_is_overwritten_whatever_the_default_of_this_sqlite(tmp_path):
+    path = tmp_path / "drafts.db"
+    schema = FileSchema("CREATE TABLE IF NOT EXISTS drafts (text);", ())
+    with schema.transaction(path) as file:
+        file.execute("INSERT INTO drafts VALUES ('Ada hides HIV')")
+
+    with schema.transaction(path) as file:
+        file.execute("DELETE FROM drafts WHERE text LIKE 'Ada%'")
+
+    assert [each.name for each in tmp_path.iterdir() if b"Ada" in each.read_bytes()] == []

@@ -10,7 +10,6 @@ digests are stored. So a change in how one is computed makes known records look 
 
 import json
 import re
-from base64 import b64decode
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -38,6 +37,7 @@ from node.formats.analysis.contents import starts_like_hl7v2
 from node.formats.fhir.elements import objects_at, texts_at, values_at
 from node.formats.fhir.file_formats import CDA_ID, RENDERED_TEXT, is_markup, parse_resource, xml_to_resource
 from node.formats.hl7v2.digest import message_content_digest
+from node.formats.text_extraction import decode_base64_pieces
 
 # --- References between records ---------------------------------------------------------------------------------------
 
@@ -668,7 +668,8 @@ def _content(resource: Json) -> Json:
 def _held(resource: Json) -> Iterator[str]:
     for data in (each for path in _FILES if path.partition(".")[0] in resource for each in values_at(resource, path)):
         with suppress(ValueError, TypeError):  # It is not base64, so it is no file.
-            if file := b64decode(data):
+            # Stored digests are of the first piece.
+            if file := next(decode_base64_pieces(data), b""):
                 yield new_content_hasher(file).hexdigest()
     # People and medicines have no time. They are the same in many records.
     yield from (_digest(_content(each))[0] for each in objects_at(resource, "contained") if _time(each))
@@ -781,7 +782,7 @@ def _moment(text: object) -> str:
     try:
         moment = datetime.fromisoformat(str(text))
         moment = moment.astimezone(UTC) if moment.tzinfo else moment.replace(tzinfo=UTC)
-        return moment.isoformat(timespec="microseconds") if ":" in str(text) else ""
+        return moment.isoformat(timespec="microseconds") if ":" in str(text) and "T24" not in str(text) else ""
     except ValueError, OverflowError:
         return ""
 

@@ -103,6 +103,15 @@ def _steps(path: str) -> tuple[tuple[str, ...], ...]:
 _NESTING = (dict, list)
 
 
+def is_nested_deeper(value: dict[str, Any], levels_max: int) -> bool:
+    """Tell whether JSON has more levels of objects and arrays. The parser's own limit depends on the stack."""
+    level: list[Any] = [value]
+    for _ in range(levels_max):
+        values = (inner for each in level for inner in (each.values() if isinstance(each, dict) else each))
+        level = [each for each in values if isinstance(each, _NESTING)]
+    return bool(level)
+
+
 def walk_objects(resource: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yield a resource and every object in it, each with the name of the element that it stands in.
 

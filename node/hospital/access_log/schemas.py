@@ -179,7 +179,5 @@ def replace_checkpoint_index(month: sqlite3.Connection) -> None:
         month.executescript(_REPLACE_CHECKPOINT_INDEX)
 
 
-PEOPLE_SCHEMA = FileSchema(
-    _OF_PEOPLE, (_people_version_1, _people_version_2, _people_version_3), pragmas=("secure_delete = ON",)
-)
+PEOPLE_SCHEMA = FileSchema(_OF_PEOPLE, (_people_version_1, _people_version_2, _people_version_3))
 MONTH_SCHEMA = FileSchema(_OF_MONTH, (_month_version_1, _month_version_2))

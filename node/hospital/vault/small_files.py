@@ -28,7 +28,7 @@ def sqlite_transaction(
         VaultFullError, VaultUnreachableError: nothing changed.
     """
     try:
-        with FileSchema(tables, migrations, "DELETE", ["secure_delete = ON"]).transaction(path) as file:
+        with FileSchema(tables, migrations, "DELETE").transaction(path) as file:
             yield file
     except (sqlite3.Error, OSError) as error:
         if getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL:

@@ -23,7 +23,7 @@ treatments are here too, because callers use them when a read or a search is ref
 
 import logging
 import re
-from base64 import b64decode, b64encode
+from base64 import b64encode
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
@@ -47,6 +47,7 @@ from node.formats.fhir.file_formats import is_markup, read_file_as_resource, xml
 from node.formats.fhir.r4_conversion import PARTLY_CONVERTED, express_in_r4
 from node.formats.fhir.search import DOCUMENT
 from node.formats.fhir.xml_resources import json_of_xml
+from node.formats.text_extraction import decode_base64_pieces
 from node.hospital.member.batching import RequestBatcher, run_concurrently
 from node.hospital.sso.schemas import (
     CANDIDATES,
@@ -613,7 +614,7 @@ async def _document_of(request: FhirRequest, content: RecordContent) -> tuple[by
         with suppress(ValueError):
             if pieces := request.spool.attachment(attachment["data"]):
                 return (pieces, await measure_content_length(pieces)), _media_type_of(attachment)
-            return b64decode(attachment["data"]), _media_type_of(attachment)
+            return b"".join(decode_base64_pieces(attachment["data"])), _media_type_of(attachment)
     media_type = (
         FHIR_MEDIA_TYPE if attachment else (await in_thread_if_large(content.data, extract_document, content.data))[1]
     )
@@ -628,7 +629,7 @@ def extract_document(content: bytes) -> tuple[bytes, str]:
     resource = _stored_resource(content)
     if attachment := _only_attachment(resource):
         with suppress(ValueError):  # If it is not base64, the whole resource is returned.
-            return b64decode(attachment["data"]), _media_type_of(attachment)
+            return b"".join(decode_base64_pieces(attachment["data"])), _media_type_of(attachment)
     return content, FHIR_MEDIA_TYPE if resource and not is_markup(content) else OCTETS
 
 

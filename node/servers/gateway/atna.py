@@ -88,7 +88,7 @@ def _add_gaps(connection: sqlite3.Connection) -> None:
     connection.execute("CREATE TABLE gaps (client TEXT NOT NULL, from_ms INTEGER, to_ms INTEGER, cause TEXT NOT NULL)")
 
 
-_SCHEMA = FileSchema(_TABLES, (_add_encryption, _add_gaps), pragmas=("secure_delete = ON",))
+_SCHEMA = FileSchema(_TABLES, (_add_encryption, _add_gaps))
 
 
 def split_syslog_messages(data: bytes) -> tuple[list[bytes], bytes]:

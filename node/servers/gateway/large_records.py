@@ -20,7 +20,7 @@ Example: a DiagnosticReport has a PDF of 80 MB in ``presentedForm``. Its outline
 import json
 import os
 import re
-from base64 import b64decode, b64encode
+from base64 import b64encode
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
@@ -35,6 +35,7 @@ from starlette.responses import Response
 from caretrace.keys.encryption import BlobOpener, decrypt_stream
 from caretrace.text import encoding_of
 from node.formats.fhir.file_formats import is_markup, may_be_json
+from node.formats.text_extraction import decode_base64_pieces
 from node.servers.api.responses import RETRY_AFTER_S, ProblemError, StreamedResponse, Write
 
 WHOLE_BYTES_MAX = 1 << 20
@@ -301,7 +302,8 @@ def _text(chunks: ChunkSource, start: int, end: int) -> Iterator[bytes]:
 
 
 def _from_base64(text: ChunkSource) -> Iterator[bytes]:
-    return map(b64decode, _in_multiples((piece.translate(None, _NOT_BASE64) for piece in text()), 4))
+    for chunk in _in_multiples((piece.translate(None, _NOT_BASE64) for piece in text()), 4):
+        yield from decode_base64_pieces(chunk.decode())
 
 
 def _to_base64(chunks: ChunkSource) -> Iterator[bytes]:

@@ -42,6 +42,7 @@ from node.formats.fhir.elements import (
     URI_SYSTEM,
     FhirError,
     find_validation_errors,
+    is_nested_deeper,
     objects_at,
     operation_outcome,
     reject_duplicate_keys,
@@ -145,19 +146,10 @@ def _no_number(text: str) -> NoReturn:
     raise ValueError(f"{text} is not a number in JSON")
 
 
-def _check_depth(value: Any) -> None:
+def _check_depth(value: Resource) -> None:
     """Refuse resources that are nested deeper than any real one, because later steps are recursive."""
-    level = [value]
-    for _ in range(JSON_DEPTH_MAX):
-        level = [
-            inner
-            for each in level
-            if isinstance(each, dict | list)
-            for inner in (each.values() if isinstance(each, dict) else each)
-        ]
-        if not level:
-            return
-    raise ProblemError(400, "fhir.invalid", f"the resource is nested deeper than {JSON_DEPTH_MAX} levels")
+    if is_nested_deeper(value, JSON_DEPTH_MAX):
+        raise ProblemError(400, "fhir.invalid", f"the resource is nested deeper than {JSON_DEPTH_MAX} levels")
 
 
 class FhirResponse(Response):

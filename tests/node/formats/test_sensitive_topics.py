@@ -154,6 +154,7 @@ def test_every_listed_phrase_can_be_found() -> None:
     [
         {"text": {"div": "<div>Known <b>H</b>IV infection</div>"}},
         {"text": {"div": "<p><![if !supportLists]>o<![endif]>HIV positive</p>"}},
+        {"text": {"div": "H<!--[if !supportAnnotations]--><!--[endif]-->IV infection"}},
         {"text": {"div": "<title><b>H</b>IV infection</title>"}},
         {"note": [{"text": "HIV-positiv seit 2012"}]},
         {"contained": [named("Genvoya", "Medication")]},

@@ -27,7 +27,7 @@ _SCHEMA = FileSchema(
     """,
     # Entries have the keys of records that may be erased later. The write-ahead log begins again before it reaches
     # its limit, because a sync takes longer if its file has grown.
-    pragmas=("secure_delete = ON", f"journal_size_limit = {1 << 20}", "wal_autocheckpoint = 200"),
+    pragmas=(f"journal_size_limit = {1 << 20}", "wal_autocheckpoint = 200"),
     is_journaled=False,
 )
 

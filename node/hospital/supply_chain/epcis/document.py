@@ -28,6 +28,7 @@ from msgspec import Meta
 from caretrace.protocol.barcodes import digital_link, read_carrier
 from caretrace.protocol.gs1 import Gs1Error
 from caretrace.text import EncodingError, decode_text
+from node.formats.fhir.elements import is_nested_deeper
 from node.formats.xml_tree import XmlError, declared_encoding, xml_parser
 from node.hospital.supply_chain.epcis.model import (
     FIELD_VOCABULARIES,
@@ -50,6 +51,8 @@ from node.hospital.supply_chain.epcis.model import (
 
 
 SCHEMA_VERSION = "2.0"
+JSON_DEPTH_MAX = 200
+"""Hashing an event recurses, and must not fail once it is accepted."""
 LEFT_OUT_MAX = 20
 CONTEXT_NAME = "epcis-context.jsonld"
 CONTEXT = f"https://ref.gs1.org/standards/epcis/{CONTEXT_NAME}"
@@ -125,6 +128,7 @@ def read_document(data: bytes) -> EpcisDocument:
     left_out = set[str]()
     try:
         content = _content(data, left_out)
+        _check_depth(content)
         document = msgspec.convert(
             _without_extensions(content), _EventDocument | _QueryDocument, dec_hook=decode_pattern_string
         )
@@ -149,6 +153,7 @@ def read_single_event(data: bytes) -> EpcisDocument:
     """
     try:
         event = normalise_event(msgspec.json.decode(_text_of(data), type=Json))
+        _check_depth(event)
     except (ValueError, RecursionError) as error:
         raise EpcisError(_reason(error)) from None
     context = event.get("@context")
@@ -270,6 +275,11 @@ def _check_namespaces(value: Any, prefixes: Mapping[str, str]) -> None:
                 raise ValueError(f"{key[:64]}: null is not allowed; omit the field")
             if key != "@context" and isinstance(item, dict | list):
                 _check_namespaces(item, prefixes)
+
+
+def _check_depth(content: Json) -> None:
+    if is_nested_deeper(content, JSON_DEPTH_MAX):
+        raise ValueError(f"nested too deep: more than {JSON_DEPTH_MAX} levels")
 
 
 def _reason(error: Exception) -> str:

@@ -590,6 +590,8 @@ def parse_timestamp(text: str) -> datetime:
     Raises:
         ValueError: there is no such day or hour.
     """
+    if "T24" in text.upper():
+        raise ValueError("invalid date or time")
     try:
         return datetime.fromisoformat(text.upper())
     except ValueError:

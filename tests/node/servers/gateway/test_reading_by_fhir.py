@@ -1,5 +1,6 @@
 """Clinicians read by FHIR with their hospital's login: real token sockets, a real ledger, and every answer valid R4."""
 
+import json
 from base64 import b64encode
 from collections.abc import Sequence
 from typing import Any
@@ -285,3 +286,13 @@ async def test_a_consent_that_a_clinician_drafts_is_the_one_that_the_patient_sig
     assert (stated.patient, stated.left_out) == (PIA.key, ())
     assert read["id"] == record
     assert [each["id"] for each in standing] == [signed]
+
+
+@pytest.mark.parametrize(
+    "data", ["JVBERi0xLjcgYQ==", "JVBERg==LTEuNyBh", "JVBERg==\r\nLTEuNyBh", "JVBERi0xLjcgYQ==\r\n--b--"]
+)
+def test_a_letter_is_whole_if_its_base64_is_in_padded_pieces_or_has_text_behind_it(data):
+    attachment = {"contentType": "application/pdf", "data": data}
+    letter = {"resourceType": "DocumentReference", "content": [{"attachment": attachment}]}
+
+    assert extract_document(json.dumps(letter).encode()) == (b"%PDF-1.7 a", "application/pdf")

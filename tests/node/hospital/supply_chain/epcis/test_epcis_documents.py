@@ -154,3 +154,11 @@ def test_an_event_that_stands_alone_brings_its_own_context() -> None:
     assert event.epc_list == (PACK,)
     with pytest.raises(EpcisError, match="@context"):
         read_single_event(json.dumps(object_event()).encode())
+
+
+@pytest.mark.parametrize("levels", [700, 20_000])
+def test_an_event_that_is_too_deep_to_hash_or_to_read_again_is_refused(levels):
+    event = json.dumps({"@context": CONTEXT} | object_event() | {"ex:deep": "HERE"})
+
+    with pytest.raises(EpcisError, match="nested too deep"):
+        read_single_event(event.replace('"HERE"', "[" * levels + "]" * levels).encode())
