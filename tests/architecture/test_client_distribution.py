@@ -62,7 +62,7 @@ def test_the_wheel_has_the_library_and_nothing_compiled(wheel):
     assert packed == {name for name in ours if not name.endswith((".c", ".md"))}
     assert wheel.name.endswith("py3-none-any.whl")
     assert re.findall(r"Requires-Dist: ([\w-]+)", about) == [
-        *("base58", "cryptography", "http-message-signatures", "msgpack", "msgspec", "pynacl", "typing-extensions")
+        *("base58", "cryptography", "http-message-signatures", "msgpack", "msgspec", "pynacl")
     ]
 
 

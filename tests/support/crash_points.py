@@ -4,6 +4,7 @@ import os
 import signal
 import sys
 import traceback
+import warnings
 from collections.abc import Callable
 
 _STEPS = frozenset(
@@ -18,7 +19,10 @@ def killed_at_step(step: int, work: Callable[[Callable[[], None]], None]) -> int
     ``work`` gets a function by which it confirms progress. Return how often it has called that.
     """
     reading, writing = os.pipe()
-    if not (pid := os.fork()):
+    # The other threads of a test process are idle, and the child ends without returning.
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+        pid = os.fork()
+    if not pid:
         left = step
 
         def count(_frame: object, event: str, function: object) -> None:

@@ -56,7 +56,7 @@ def open_database_file_in_place(path: Path) -> Iterator[IO[bytes]]:
     """
     if path.suffix == ".db" and not is_read_only(path.parent):
         # The file is closed last, because that releases all locks that this process has on it.
-        with path.open("rb") as file, closing(sqlite3.connect(path, BUSY_S)) as reader:
+        with path.open("rb") as file, closing(sqlite3.connect(path, timeout=BUSY_S)) as reader:
             with _naming_errors(path):
                 is_frozen = _freeze(path, reader)
             if is_frozen:
@@ -68,7 +68,7 @@ def open_database_file_in_place(path: Path) -> Iterator[IO[bytes]]:
 
 def _freeze(path: Path, reader: sqlite3.Connection) -> bool:
     """Begin a read of exactly what the main file has. SQLite moves no later commit there until that read ends."""
-    with closing(sqlite3.connect(path, BUSY_S)) as other:
+    with closing(sqlite3.connect(path, timeout=BUSY_S)) as other:
         for _ in range(_ATTEMPTS):
             reader.execute("BEGIN")
             reader.execute("SELECT count(*) FROM sqlite_master").fetchall()

@@ -110,7 +110,9 @@ def parse_request_resource(content: bytes, kind: str = "") -> Resource:
         raise ProblemError(400, error.code, str(error), field=error.field) from None
     except EncodingError as error:
         raise ProblemError(400, "request.invalid", f"the body cannot be read: {error}. Send FHIR in UTF-8") from None
-    except (ValueError, RecursionError) as error:
+    except RecursionError:
+        raise ProblemError(400, "request.invalid", "the body is nested too deep") from None
+    except ValueError as error:
         raise ProblemError(400, "request.invalid", f"the body is not JSON: {str(error)[:200]}") from None
     stated = found.get("resourceType") if isinstance(found, dict) else None
     if not isinstance(stated, str) or (kind and stated != kind):

@@ -37,6 +37,7 @@ DAMAGED = "damaged"
 UNENCRYPTED = "plain"
 
 _FORMAT = b"caretrace.blocks/1"
+_GZIP_WBITS = 16 + zlib.MAX_WBITS
 _LENGTH_BYTES = 4
 _FRAME_BYTES_MAX = EPOCHS_BYTES_MAX  # No block is larger.
 # A segment may exceed its size by its last block. The format and the chain of epochs are frames too.
@@ -173,22 +174,24 @@ class SegmentEncoder:
     def __init__(self, epochs_file: bytes) -> None:
         self._buffer = BytesIO()
         # Most of a block is keys, digests and signatures, so higher levels gain little.
-        self._frames = gzip.GzipFile(fileobj=self._buffer, mode="wb", compresslevel=1, mtime=0)
+        self._gzip = zlib.compressobj(level=1, wbits=_GZIP_WBITS)
+        self._size_bytes = 0
         self.add(_FORMAT)
         self.add(epochs_file)
 
     @property
     def is_full(self) -> bool:
         """Whether the segment must end."""
-        return self._frames.tell() >= SEGMENT_BYTES
+        return self._size_bytes >= SEGMENT_BYTES
 
     def add(self, frame: bytes) -> None:
         """Append an encoded block."""
-        self._frames.write(len(frame).to_bytes(_LENGTH_BYTES) + frame)
+        self._buffer.write(self._gzip.compress(len(frame).to_bytes(_LENGTH_BYTES) + frame))
+        self._size_bytes += _LENGTH_BYTES + len(frame)
 
     def finish(self, recipients: Sequence[x25519.Recipient]) -> bytes:
         """Return the file's content. Without recipients it is not encrypted."""
-        self._frames.close()
+        self._buffer.write(self._gzip.flush())
         content = self._buffer.getvalue()
         if recipients:
             content = pyrage.encrypt(content, recipients)

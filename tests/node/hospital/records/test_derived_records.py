@@ -474,8 +474,8 @@ async def test_a_chart_learns_what_is_unconverted_outdated_and_withheld(town):
     result, correction = [await town.ingest(oru(("K", *each))) for each in ((6.8, "F"), (4.1, "C"))]
     catalogue = town.town.south.record_search
     requests = []
-    select = catalogue.select
-    catalogue.select = lambda request: requests.append(request) or select(request)
+    select = catalogue.select_jointly
+    catalogue.select_jointly = lambda searches, *more: requests.extend(searches) or select(searches, *more)
     medicine = await town.record_of(MEDICINE, "Ramipril")
 
     status = await catalogue.conversions(PIA.key, requests[0].reader)

@@ -233,9 +233,9 @@ async def test_converting_again_closes_an_excerpt_of_release_0_8_2_that_quotes_a
         old.setattr(hl7_unconverted, "_find_omitted_orders", lambda _: (set(), []))
         original = await town.ingest(at(11, "RDE^O11", "ORC|DC|7", "NTE|1||Resistance", "ORC|NW|8", "RXO|^Ramipril"))
     catalogue = town.town.south.record_search
-    monkeypatch.setattr(catalogue, "select", AsyncMock(wraps=catalogue.select))
+    monkeypatch.setattr(catalogue, "select_jointly", AsyncMock(wraps=catalogue.select_jointly))
     assert "Resistance" in await readable_texts(town)
-    reader = catalogue.select.call_args.args[0].reader
+    reader = catalogue.select_jointly.call_args.args[0][0].reader
     converter = RecordConverter(town.north.ingest_components)
     (excerpt,) = converter.derived_versions(original)
 

@@ -111,7 +111,7 @@ BODIES = [
     (LABORATORY, "/Observation", b'{"resourceType": "Observation", "id": 1, "id": 2}', 400, "fhir.invalid", "id"),
     (LABORATORY, "/Observation", b'{"resourceType": "Observation", "x": NaN}', 400, "request.invalid", "NaN"),
     (LABORATORY, "/Observation", DEEP % (b"[" * 99, b"]" * 99), 400, "fhir.invalid", "64 levels"),
-    (LABORATORY, "/Observation", DEEP % (b"[" * 99_999, b"]" * 99_999), 400, "request.invalid", "recursion"),
+    (LABORATORY, "/Observation", DEEP % (b"[" * 99_999, b"]" * 99_999), 400, "request.invalid", "too deep"),
     (LABORATORY, "/Observation", RESULT | {"status": "done"}, 400, "fhir.invalid", "Observation.status"),
     (LABORATORY, "/Observation", about(), 422, "patient.unknown", "which patient"),
     (LABORATORY, "/Observation", about(reference="https://ehr.example/Patient/1"), 422, "patient.unknown", "ehr.exam"),
