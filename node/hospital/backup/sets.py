@@ -339,7 +339,7 @@ class BackupFolder:
         Raises:
             BackupError: another process writes to it.
         """
-        (self.folder / "sets").mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_folder(self.folder / "sets")
         descriptor = os.open(self.folder / "sets", os.O_RDONLY | os.O_DIRECTORY)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)

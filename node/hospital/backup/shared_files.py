@@ -34,6 +34,7 @@ from node.hospital.backup.packing import (
 )
 from node.hospital.backup.sets import LOG_PREFIX, BackupError, BackupFolder, archive_name_to_home_path, file_sha256
 from node.hospital.backup.snapshots import UNREADABLE, DamagedFileError, open_checked_copy, open_database_file_in_place
+from storage.files import make_folder
 from storage.sqlite import find_corruption
 
 CHUNK_NAME = re.compile(r"\A([a-z][a-z0-9_.-]{0,127})\.[0-9a-f]{32}\.age\Z")
@@ -147,7 +148,7 @@ class IncrementalChunkWriter:
 
     def _add(self, name: str, write: Callable[[IO[bytes]], None], digests: Sequence[bytes]) -> None:
         path = self._path(name)
-        path.parent.mkdir(mode=0o700, exist_ok=True)
+        make_folder(path.parent)
         _checksum_file(path).unlink(missing_ok=True)
         with private_writer(path, replace=True) as file:
             encrypt_to_file(file, self._recipients, write)
