@@ -5,7 +5,7 @@ import shlex
 from contextlib import contextmanager, suppress
 
 import pytest
-from hl7.client import MLLPClient
+from hl7.client import MLLPClient, MLLPException
 
 from tests.support.clinical_files import oru
 from tests.support.libp2p_members import free_port
@@ -37,7 +37,7 @@ def stunnel(folder, sender, feed):
 
 def send(port, potassium):
     message = oru(("K", potassium, "F"), person="N1^^^NORTH^MR||Holm^Ida||19800101|F")
-    with suppress(ConnectionError), MLLPClient("127.0.0.1", port) as client:
+    with suppress(ConnectionError, MLLPException), MLLPClient("127.0.0.1", port) as client:
         return client.send_message(message)
     return b""
 
