@@ -76,6 +76,7 @@ class Ward:
 def admitted(network: RunningNetwork, member: str = "north") -> Ward:
     """A new patient of a member's, with a record there."""
     patient = newcomer(network, member, "identity.register_patient", RegisterPatient(SEALING_KEY))
+    network.settle()
     return Ward(network, patient, parse_typed_id("r", network.add_record(encode_did(patient.key), member)))
 
 
