@@ -339,7 +339,8 @@ class BackupFolder:
         Raises:
             BackupError: another process writes to it.
         """
-        make_folder(self.folder / "sets")
+        if not is_dir(self.folder / "sets"):  # If a share fails, ``mkdir`` only says that the folder exists.
+            (self.folder / "sets").mkdir(mode=0o700, parents=True, exist_ok=True)
         descriptor = os.open(self.folder / "sets", os.O_RDONLY | os.O_DIRECTORY)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
