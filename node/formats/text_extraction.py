@@ -26,7 +26,7 @@ _CONTROLS = re.compile(rb"[\x00-\x08\x0e-\x1a\x1d-\x1f\x7f]")
 # UTF-16 and UTF-32, with a byte order mark or without.
 _WIDE = re.compile(rb"\xff\xfe|\xfe\xff|\0\0\xfe\xff|\0?(?:[\t-~]\0){8}|\0{0,3}(?:[\t-~]\0\0\0){8}")
 _NOT_BASE64 = re.compile(r"[^A-Za-z0-9+/=_\s-]")
-_PADDED_PIECE = re.compile("[^=]+=*")
+_PADDED_PIECE = re.compile(r"[^=]+[=\s]*")
 _AFTER_PADDING = re.compile(r"=[=\s]*")
 _URL_SAFE = str.maketrans("-_", "+/")
 # Four or more printable characters, of one byte or in UTF-16. An old Word file is only searched for these.
@@ -90,18 +90,17 @@ def decode_stored(content: bytes, stated: str = "") -> str:
 
 
 def decode_base64_pieces(text: str) -> Iterator[bytes]:
-    """Decode each padded piece. ``b64decode`` would garble all but the first. Other text after a piece ends them.
+    """Decode each padded piece. ``b64decode`` would garble all but the first.
 
     Raises:
-        ValueError: the first piece is not base64.
+        ValueError: a piece is not base64. A stray letter behind one is passed over, because it holds no byte.
     """
     for found in _PADDED_PIECE.finditer(text):
         try:
             yield a2b_base64(found[0])
         except ValueError:
-            if found.start() == 0:
+            if found.start() == 0 or sum(map(str.isalnum, found[0])) > 1:
                 raise
-            return
 
 
 def from_base64(text: str) -> bytes:

@@ -296,3 +296,14 @@ def test_a_letter_is_whole_if_its_base64_is_in_padded_pieces_or_has_text_behind_
     letter = {"resourceType": "DocumentReference", "content": [{"attachment": attachment}]}
 
     assert extract_document(json.dumps(letter).encode()) == (b"%PDF-1.7 a", "application/pdf")
+
+
+def test_padding_may_be_wrapped_and_a_damaged_piece_never_cuts_a_letter_short():
+    def letter(data):
+        attachment = {"contentType": "application/pdf", "data": data}
+        return json.dumps({"resourceType": "DocumentReference", "content": [{"attachment": attachment}]}).encode()
+
+    damaged = letter("JVBERg==LTEuNyB")
+
+    assert extract_document(letter("JVBERg=\r\n=")) == (b"%PDF", "application/pdf")
+    assert extract_document(damaged) == (damaged, FHIR_MEDIA_TYPE)
