@@ -134,24 +134,20 @@ class PatientProductLookup:
         return found
 
     async def _fetch_recalls(self, member: str, request: RecordRelevanceRequest) -> _Explained:
-        """Ask for reasons only if there is a recall."""
-        if (told := await RECALLS_SERVICE.try_request(self._context.peers, member, request)) is None:
-            return None
-        explained = await REASONS_SERVICE.try_request(self._context.peers, member, request) if told else None
-        return tuple((*each, ()) for each in told) if explained is None else explained
+        return await REASONS_SERVICE.try_request(self._context.peers, member, request)
 
     async def _fetch_implants(self, member: str, request: RecordRelevanceRequest) -> _Implants:
         return await IMPLANTS_SERVICE.try_request(self._context.peers, member, request)
 
     @RECALLS_SERVICE.handler
     async def on_request(self, peer: str, request: RecordRelevanceRequest) -> _Recalls:
-        """Respond to the member of the reader, without reasons."""
+        """Respond to a node of the previous release, which asks this first."""
         told = await self._own_recalls(peer, request)
         return None if told is None else tuple(each[:3] for each in told)
 
     @REASONS_SERVICE.handler
     async def on_reasons_request(self, peer: str, request: RecordRelevanceRequest) -> _Explained:
-        """Respond with the reasons."""
+        """Respond to the member of the reader."""
         return await self._own_recalls(peer, request)
 
     @IMPLANTS_SERVICE.handler

@@ -491,13 +491,16 @@ async def test_a_consent_for_one_prescription_opens_no_recall_of_a_similar_name(
     assert await office.recalls_for_dora() == ([recalled] if is_told else [])
 
 
-@pytest.mark.parametrize(("unknown_service", "reasons"), [("", ["impurity"]), ("custody.recalls_with_reasons", [])])
-async def test_a_clinician_gets_the_reason_of_a_recall_unless_an_older_release_tells_none(
-    office: Office, monkeypatch: pytest.MonkeyPatch, unknown_service: str, reasons: list[str]
+@pytest.mark.parametrize(
+    ("failing_service", "recalls", "unanswered"),
+    [("", [(LOT, ["impurity"])], []), ("custody.recalls_with_reasons", [], ["north"])],
+)
+async def test_a_clinician_gets_a_recall_with_its_reason_or_learns_that_its_hospital_has_not_answered(
+    office: Office, monkeypatch: pytest.MonkeyPatch, failing_service: str, recalls: list, unanswered: list[str]
 ) -> None:
     async def request(member: str, name: str, *rest, send=office.south.peers.request) -> bytes:
-        if name == unknown_service:
-            raise PeerUnreachableError("no such service")
+        if name == failing_service:
+            raise PeerUnreachableError("the connection has ended")
         return await send(member, name, *rest)
 
     monkeypatch.setattr(office.south.peers, "request", request)
@@ -509,7 +512,8 @@ async def test_a_clinician_gets_the_reason_of_a_recall_unless_an_older_release_t
 
     found = (await office.people["south"].get(f"/v1/patient-recalls?patient={HERSELF}", auth=By(DORA))).json()
 
-    assert [(each["lot"], each["reasons"]) for each in found["recalls"]] == [(LOT, reasons)]
+    assert [(each["lot"], each["reasons"]) for each in found["recalls"]] == recalls
+    assert found["unanswered"] == unanswered
 
 
 async def test_a_delegate_sees_notices_and_own_requests_but_not_those_of_the_patient(office: Office) -> None:
