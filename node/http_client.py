@@ -18,7 +18,7 @@ from urllib.request import getproxies, proxy_bypass
 from urllib3 import BaseHTTPResponse, PoolManager, ProxyManager, Retry, exceptions, make_headers
 from urllib3.util import parse_url
 
-from caretrace.keys.tls_client import create_client_context
+from caretrace.keys.tls_client import create_client_context, trust_system_authorities
 from node.tcp_options import TCP_OPTIONS
 
 IDLE_CONNECTIONS_MAX = 16
@@ -51,7 +51,7 @@ def tls_context(ca: str, *, with_system: bool = False) -> ssl.SSLContext:
     """Trust the certificates in ``ca`` (PEM), or the system's if it is empty. ``with_system`` trusts both."""
     context = create_client_context(ca)
     if ca and with_system:
-        context.load_default_certs()
+        trust_system_authorities(context)
     return context
 
 

@@ -9,6 +9,7 @@ from cryptography.x509 import load_pem_x509_certificates
 
 from caretrace.keys.certificates import read_certificates
 from caretrace.keys.server_certificate import ServerCertificate
+from caretrace.keys.tls_client import trust_system_authorities
 
 # How often each side takes its turn in the handshake.
 _FLIGHTS = 3
@@ -43,7 +44,7 @@ def _objection(served: ServerCertificate, host: str | None, trusted: str | None)
         context.load_verify_locations(cadata=trusted)
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     else:
-        context.load_default_certs()
+        trust_system_authorities(context)
     to_server = ssl.MemoryBIO()
     to_client = ssl.MemoryBIO()
     client = context.wrap_bio(to_client, to_server, server_hostname=host)

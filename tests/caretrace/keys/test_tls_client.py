@@ -7,6 +7,8 @@ import subprocess
 import pytest
 
 from caretrace.keys import tls_client
+from caretrace.keys.certificate_check import check_certificate
+from caretrace.keys.server_certificate import ServerCertificate
 from caretrace.keys.tls_client import create_client_context
 from tests.support.patience import PATIENCE_S
 from tests.support.required_programs import require_program
@@ -37,7 +39,8 @@ def test_a_private_ca_without_key_usage_is_trusted(connection, tmp_path):
         assert encrypted.getpeercert()["subjectAltName"] == (("DNS", "ehr"),)
 
 
-def test_a_private_ca_that_the_system_trusts_is_trusted(connection, tmp_path, monkeypatch):
+@pytest.fixture
+def trusted_by_system(connection, tmp_path, monkeypatch):
     authorities = tmp_path / "certs"
     authorities.mkdir()
     (tmp_path / "ca.pem").copy_into(authorities)
@@ -45,8 +48,18 @@ def test_a_private_ca_that_the_system_trusts_is_trusted(connection, tmp_path, mo
     monkeypatch.setattr(tls_client, "SYSTEM_AUTHORITIES", str(authorities))
     monkeypatch.delenv("SSL_CERT_DIR", raising=False)
 
+
+@pytest.mark.usefixtures("trusted_by_system")
+def test_a_private_ca_that_the_system_trusts_is_trusted(connection):
     with create_client_context().wrap_socket(connection, server_hostname="ehr") as encrypted:
         assert encrypted.getpeercert()["subjectAltName"] == (("DNS", "ehr"),)
+
+
+@pytest.mark.usefixtures("trusted_by_system")
+def test_a_certificate_of_a_ca_that_the_system_trusts_is_good_without_its_chain(tmp_path):
+    served = ServerCertificate(tmp_path / "ehr.pem", tmp_path / "ehr.key")
+
+    assert check_certificate(served, "ehr")[0] == "good"
 
 
 def test_a_private_ca_that_nobody_has_named_is_refused(connection):
