@@ -15,7 +15,7 @@ import re
 from calendar import monthrange
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from datetime import date, timedelta
+from datetime import date, datetime, timedelta
 from unicodedata import normalize
 
 ORDERS = ("dmy", "mdy", "ymd")
@@ -26,6 +26,7 @@ _MONTH_NAMES = "jan jae,feb,mar mae mrz,apr,may mai,jun,jul,aug,sep,oct okt,nov,
 _MONTHS = {name: str(month) for month, names in enumerate(_MONTH_NAMES.split(","), 1) for name in names.split()}
 _WORD = re.compile(r"[^\W\d_]+")
 _CLOCK = re.compile(r"(?:(?<=\d)[Tt]| )\d\d?:.*")
+_HOUR_24 = re.compile(r"[0-9]{4}-?[0-9]{2}-?[0-9]{2}.24")
 _NO_DATE = re.compile(r"\d:\d")
 _OTHER_MONTH = re.compile(r"\d\W*[^\W\d_]{3,}\W*\d")
 """A word between two numbers may be a month in another language, so the numbers alone must not be read."""
@@ -57,6 +58,17 @@ def possible_expiries(text: str) -> set[date]:
     text = date_in_cell(text)
     months = possible_months(text, THIS_CENTURY, ORDERS)
     return {*possible_days(text, THIS_CENTURY, ORDERS), *map(end_of_month, months)}
+
+
+def parse_iso_time(text: str) -> datetime:
+    """Read a time that another system has written as in ISO 8601.
+
+    Raises:
+        ValueError: there is no such time. HL7, FHIR and EPCIS have no hour 24, and a sender may mean either midnight.
+    """
+    if _HOUR_24.match(text):
+        raise ValueError("a day has no hour 24")
+    return datetime.fromisoformat(text)
 
 
 def date_in_cell(text: str) -> str:

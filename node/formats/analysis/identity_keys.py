@@ -13,7 +13,7 @@ import re
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from datetime import UTC, datetime
+from datetime import UTC
 from decimal import MAX_PREC, Context
 from hashlib import blake2b
 from itertools import islice
@@ -25,6 +25,7 @@ import msgspec
 from msgspec import structs
 
 from caretrace.protocol.codes import CONFIDENTIALITY
+from caretrace.protocol.dates import parse_iso_time
 from caretrace.protocol.ids import IdKind
 from node.formats.analysis.classification import (
     PEOPLE_AND_PLACES,
@@ -668,11 +669,18 @@ def _content(resource: Json) -> Json:
 def _held(resource: Json) -> Iterator[str]:
     for data in (each for path in _FILES if path.partition(".")[0] in resource for each in values_at(resource, path)):
         with suppress(ValueError, TypeError):  # It is not base64, so it is no file.
-            # Stored digests are of the first piece.
-            if file := next(decode_base64_pieces(data), b""):
+            if file := b"".join(_pieces_until_padding(data)):
                 yield new_content_hasher(file).hexdigest()
     # People and medicines have no time. They are the same in many records.
     yield from (_digest(_content(each))[0] for each in objects_at(resource, "contained") if _time(each))
+
+
+def _pieces_until_padding(data: str) -> Iterator[bytes]:
+    """Decode base64 up to the first padding that a piece needs. Stored digests end there."""
+    for piece in decode_base64_pieces(data):
+        yield piece
+        if len(piece) % 3:
+            return
 
 
 def _digest(value: Json) -> tuple[str, tuple[str, ...]]:
@@ -780,9 +788,9 @@ def _time(resource: Json) -> str:
 def _moment(text: object) -> str:
     """Return a moment in UTC, so that texts can be compared; empty for a day. A time without a zone counts as UTC."""
     try:
-        moment = datetime.fromisoformat(str(text))
+        moment = parse_iso_time(str(text))
         moment = moment.astimezone(UTC) if moment.tzinfo else moment.replace(tzinfo=UTC)
-        return moment.isoformat(timespec="microseconds") if ":" in str(text) and "T24" not in str(text) else ""
+        return moment.isoformat(timespec="microseconds") if ":" in str(text) else ""
     except ValueError, OverflowError:
         return ""
 

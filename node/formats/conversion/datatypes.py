@@ -8,6 +8,7 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 from zoneinfo import ZoneInfo
 
+from caretrace.protocol.dates import parse_iso_time
 from node.formats.conversion.facts import Json, UnconvertibleError
 from node.formats.fhir.extensions import ALSO_SENT, CONTRADICTION
 
@@ -87,10 +88,10 @@ def parse_time(text: str, zone: str = "") -> Hl7Time:
     zone = found[2] or zone
     whole = digits + "00000101000000"[len(digits) :]
     try:
-        moment = datetime.fromisoformat(f"{whole[:8]}T{whole[8:]}{zone}")
+        moment = parse_iso_time(f"{whole[:8]}T{whole[8:]}{zone}")
     except ValueError:
         return Hl7Time()
-    if moment.year not in _YEARS or whole[8:10] == "24":  # HL7 has no such hour.
+    if moment.year not in _YEARS:
         return Hl7Time()
     written = moment.isoformat()
     seconds = int((moment if zone else moment.replace(tzinfo=UTC)).timestamp())

@@ -2,9 +2,9 @@
 
 import re
 from contextlib import suppress
-from datetime import datetime
 from typing import Any
 
+from caretrace.protocol.dates import parse_iso_time
 from node.formats.fhir.elements import objects_at, values_at
 from node.formats.fhir.file_formats import CDA_TIME
 
@@ -36,7 +36,7 @@ def _read_date(time: str) -> dict[str, Any]:
     """FHIR needs a clock and a zone. Without them, noon in UTC stands for the day, beside the time as written."""
     if found := _TIME.match(time):
         with suppress(ValueError):
-            instant = datetime.fromisoformat(f"{found['day']}T{found['clock'] or '12'}{found['zone'] or 'Z'}")
+            instant = parse_iso_time(f"{found['day']}T{found['clock'] or '12'}{found['zone'] or 'Z'}")
             as_written = {"extension": [{"url": _ORIGINAL_TEXT, "valueString": time[:32]}]}
             return {"date": instant.isoformat(), "_date": None if found["zone"] else as_written}
     return {}

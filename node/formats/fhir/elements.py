@@ -35,6 +35,7 @@ import msgspec
 
 from caretrace.keys.did import is_did
 from caretrace.protocol.codes import SENSITIVITIES, is_rule_mark, sensitivities_of
+from caretrace.protocol.dates import parse_iso_time
 from caretrace.protocol.record import YEAR_MIN
 
 # --- Types of resources -----------------------------------------------------------------------------------------------
@@ -354,7 +355,7 @@ def parse_unix_seconds(text: str, path: str, *, is_end: bool) -> int:
 def _seconds_of(text: str, path: str, *, is_end: bool) -> int:
     if _MOMENT.fullmatch(text):
         try:
-            return int(datetime.fromisoformat(text).replace(microsecond=0).timestamp())
+            return int(parse_iso_time(text).replace(microsecond=0).timestamp())
         except ValueError, OverflowError:
             raise FhirError(INVALID, path, "there is no such time") from None
     if "T" in text:

@@ -13,6 +13,7 @@ from datetime import datetime
 from hashlib import blake2b
 from typing import Any, NamedTuple
 
+from caretrace.protocol.dates import parse_iso_time
 from node.formats.fhir.consent_forms import NO_FORMS, ConsentForms
 from node.formats.fhir.patient_matching import DeletablePart
 from node.formats.fhir.privacy_choices import ConSegment, PrivacyChoice, choice_in_con_segment, opt_out_flags
@@ -226,8 +227,8 @@ def _instant(text: str, sent: str, time_of_day: str = "") -> datetime | None:
             digits = (found[1] + time_of_day if len(found[1]) == len("20270301") else found[1]).ljust(14, "0")
             of_header = _TIME.match(sent)
             zone = found[2] or (of_header and of_header[2]) or ""
-            moment = datetime.fromisoformat(f"{digits[:8]}T{digits[8:]}{zone}")
-            return moment if moment.year in _YEARS and digits[8:10] != "24" else None
+            moment = parse_iso_time(f"{digits[:8]}T{digits[8:]}{zone}")
+            return moment if moment.year in _YEARS else None
     return None
 
 

@@ -35,6 +35,7 @@ import msgspec
 from msgspec import Meta
 
 from caretrace.protocol.barcodes import Elements, digital_link, read_carrier, read_epc
+from caretrace.protocol.dates import parse_iso_time
 from caretrace.protocol.gs1 import Gs1Error
 
 # --- The structure of events ------------------------------------------------------------------------------------------
@@ -590,10 +591,8 @@ def parse_timestamp(text: str) -> datetime:
     Raises:
         ValueError: there is no such day or hour.
     """
-    if "T24" in text.upper():
-        raise ValueError("invalid date or time")
     try:
-        return datetime.fromisoformat(text.upper())
+        return parse_iso_time(text.upper())
     except ValueError:
         raise ValueError("invalid date or time") from None
 
