@@ -26,7 +26,7 @@ _MONTH_NAMES = "jan jae,feb,mar mae mrz,apr,may mai,jun,jul,aug,sep,oct okt,nov,
 _MONTHS = {name: str(month) for month, names in enumerate(_MONTH_NAMES.split(","), 1) for name in names.split()}
 _WORD = re.compile(r"[^\W\d_]+")
 _CLOCK = re.compile(r"(?:(?<=\d)[Tt]| )\d\d?:.*")
-_HOUR_24 = re.compile(r"[0-9]{4}-?[0-9]{2}-?[0-9]{2}.24")
+_HOUR_24 = re.compile(r"[0-9]{4}-?(?:[0-9]{2}-?[0-9]{2}|W[0-9]{2}-?[0-9]).24")
 _NO_DATE = re.compile(r"\d:\d")
 _OTHER_MONTH = re.compile(r"\d\W*[^\W\d_]{3,}\W*\d")
 """A word between two numbers may be a month in another language, so the numbers alone must not be read."""

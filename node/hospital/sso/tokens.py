@@ -22,7 +22,6 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import datetime
 from hashlib import sha256
 from typing import Any, override
 
@@ -33,6 +32,7 @@ from joserfc.jws import CompactSignature, JWSRegistry, extract_compact, validate
 from msgspec.structs import replace
 
 from caretrace.protocol.codes import PURPOSES
+from caretrace.protocol.dates import parse_iso_time
 from node.settings.config import without_default_port
 
 ALGORITHMS = ("ES256", "ES384", "RS256", "RS384", "RS512", "PS256", "EdDSA", "Ed25519")
@@ -168,7 +168,7 @@ class Claims(RegisteredClaims, frozen=True, kw_only=True):
         with suppress(ValueError):
             return int(self.auth_time) or None
         with suppress(ValueError):
-            if (moment := datetime.fromisoformat(self.auth_time)).tzinfo:
+            if (moment := parse_iso_time(self.auth_time)).tzinfo:
                 return int(moment.timestamp())
         raise TokenError("token.malformed", "auth_time is neither seconds since 1970 nor a date with a time zone")
 

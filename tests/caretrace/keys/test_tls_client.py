@@ -10,6 +10,7 @@ from caretrace.keys import tls_client
 from caretrace.keys.certificate_check import check_certificate
 from caretrace.keys.server_certificate import ServerCertificate
 from caretrace.keys.tls_client import create_client_context
+from node.http_client import tls_context
 from tests.support.patience import PATIENCE_S
 from tests.support.required_programs import require_program
 from tests.support.tls_proxy import tls_front
@@ -52,6 +53,15 @@ def trusted_by_system(connection, tmp_path, monkeypatch):
 @pytest.mark.usefixtures("trusted_by_system")
 def test_a_private_ca_that_the_system_trusts_is_trusted(connection):
     with create_client_context().wrap_socket(connection, server_hostname="ehr") as encrypted:
+        assert encrypted.getpeercert()["subjectAltName"] == (("DNS", "ehr"),)
+
+
+@pytest.mark.usefixtures("trusted_by_system")
+def test_the_systems_authorities_can_be_trusted_beside_a_named_one(connection, tmp_path):
+    request = "req -x509 -newkey ed25519 -nodes -subj /CN=Other -keyout other.key"
+    other = subprocess.run(["openssl", *request.split()], cwd=tmp_path, check=True, capture_output=True, text=True)
+
+    with tls_context(other.stdout, with_system=True).wrap_socket(connection, server_hostname="ehr") as encrypted:
         assert encrypted.getpeercert()["subjectAltName"] == (("DNS", "ehr"),)
 
 

@@ -5,7 +5,9 @@ import pytest
 from caretrace.protocol.dates import parse_iso_time
 from node.formats.analysis.identity_keys import deduplication_keys_of_content
 from node.formats.conversion.datatypes import Hl7Time, parse_time
+from node.formats.fhir.document_headers import read_document_header
 from node.formats.fhir.elements import FhirError, parse_unix_seconds
+from node.formats.fhir.file_formats import CDA_TIME
 
 
 @pytest.mark.parametrize(
@@ -15,11 +17,18 @@ def test_a_day_ends_before_hour_24(text, seconds):
     assert parse_time(text).seconds == seconds
 
 
-@pytest.mark.parametrize("written", ["2024-05-24T{}:00:00Z", "2024-05-24 {}:00", "20240524T{}0000+0200", "20240524T{}"])
+@pytest.mark.parametrize(
+    "written", ["2024-05-24T{}:00:00Z", "2024-05-24 {}:00", "20240524T{}0000+0200", "2024-W21-5T{}"]
+)
 def test_hour_24_is_refused_in_each_spelling(written):
     assert parse_iso_time(written.format(23)).timetuple()[:4] == (2024, 5, 24, 23)
     with pytest.raises(ValueError, match="no hour 24"):
         parse_iso_time(written.format(24))
+
+
+@pytest.mark.parametrize(("hour", "header"), [(23, {"date": "2026-01-01T23:00:00+01:00"}), (24, {})])
+def test_a_document_of_hour_24_is_not_dated_to_the_next_day(hour, header):
+    assert read_document_header({"meta": {CDA_TIME: f"20260101{hour}0000+0100"}}) == header
 
 
 def test_a_period_in_fhir_cannot_end_at_hour_24():

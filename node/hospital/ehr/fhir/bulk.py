@@ -26,7 +26,6 @@ from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from datetime import datetime
 from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import parse_qsl, quote, urlencode, urljoin, urlsplit
@@ -36,6 +35,7 @@ import msgspec
 from caretrace.keys.private_file import private_writer, write_private
 from caretrace.paths import exists, glob, is_dir
 from caretrace.protocol.codes import CATEGORIES
+from caretrace.protocol.dates import parse_iso_time
 from caretrace.text import EncodingError, decode_text
 from node.formats.analysis.bundles import INLINED_TYPES
 from node.formats.analysis.classification import PEOPLE_AND_PLACES
@@ -415,7 +415,7 @@ def _extent_in(path: Path) -> ExportScope:
 
 
 def _time_ms(text: str) -> int:
-    return max(int(datetime.fromisoformat(text).timestamp() * 1000), 0)
+    return max(int(parse_iso_time(text).timestamp() * 1000), 0)
 
 
 def _is_export_file(path: Path) -> bool:

@@ -231,7 +231,15 @@ def test_every_usual_form_of_a_time_gives_the_same_moment() -> None:
 
 @pytest.mark.parametrize(
     "text",
-    ["01/02/2026 09:15", "2026-12-20", "20.12.2026", "2026-13-20 09:15", "2026-12-20 09:15 EST", "0001-01-01 00:00"],
+    [
+        "01/02/2026 09:15",
+        "2026-12-20",
+        "20.12.2026",
+        "2026-13-20 09:15",
+        "2026-12-20 09:15 EST",
+        "0001-01-01 00:00",
+        "2026-12-20T24:00:00Z",
+    ],
 )
 def test_an_unclear_time_is_refused(text: str) -> None:
     with pytest.raises(InvalidAuditEventError):
