@@ -168,6 +168,12 @@ def is_corruption_error(error: BaseException) -> bool:
     return isinstance(error, FileDamagedError) or getattr(error, "sqlite_errorcode", 0) & 0xFF in DAMAGED
 
 
+def is_out_of_memory(error: BaseException) -> bool:
+    """Tell whether SQLite got no memory. It also says so if a damaged entry of an index claims to have gigabytes."""
+    # After a query's first row, Python raises an InternalError without a code instead.
+    return isinstance(error, MemoryError | sqlite3.InternalError) and not hasattr(error, "sqlite_errorcode")
+
+
 def find_corruption(path: Path) -> str:
     """Read a whole file, and compare its indexes with its tables. Return the first damage; empty if there is none.
 

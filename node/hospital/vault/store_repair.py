@@ -29,7 +29,7 @@ from node.hospital.vault.rows import (
     row_lookup_tag,
 )
 from node.hospital.vault.store_files import StoreFiles, StorePaths, translate_store_errors, write_store_metadata
-from storage.sqlite import is_corruption_error
+from storage.sqlite import is_corruption_error, is_out_of_memory
 
 # --- Checking that a row is absent ------------------------------------------------------------------------------------
 
@@ -167,8 +167,7 @@ class _Salvage:
         unreadable = self._copy_singly() if self._failed_queries else []
         # A row that is lost must read as damaged, not as absent: it may be an objection. The index has its tag.
         self._failed_queries = 0
-        indexed = self._read("SELECT rowid, tag FROM items INDEXED BY by_tag ORDER BY tag")
-        self._keep_damaged((slot, tag, b"") for slot, tag in indexed if self._has_key(slot))
+        self._keep_damaged((slot, tag, b"") for slot, tag in self._read_index() if self._has_key(slot))
         self._keep_damaged(self._unopened)
         # The index is damaged too, so the tags of these rows may be lost. With a random one, a scan still finds them.
         if self._failed_queries:
@@ -213,6 +212,15 @@ class _Salvage:
 
     def _has_key(self, slot: object) -> bool:
         return isinstance(slot, int) and slot in self._slots and self._keys.key(slot) != NO_KEY
+
+    def _read_index(self) -> Iterator[Any]:
+        """Yield slots and tags. Only here does a lack of memory count as damage: elsewhere that would lose rows."""
+        try:
+            yield from self._read("SELECT rowid, tag FROM items INDEXED BY by_tag ORDER BY tag")
+        except (MemoryError, sqlite3.Error) as error:
+            if not is_out_of_memory(error):
+                raise
+            self._failed_queries += 1
 
     def _read(self, query: str, *values: int) -> Iterator[Any]:
         """Yield the results of a query up to the first damage."""

@@ -14,6 +14,8 @@ from tests.support.store_damage import PAGE_BYTES, damage_row, flip, flip_in_ind
 
 ROWS = {f"test-{number:08x}": b"%d" % number for number in range(400)}
 NAME = "test-00000100"
+INDEX_LEAF = 10
+"""The first byte of such a page. From its ninth on, it lists where its entries are. Each begins with its length."""
 
 
 @pytest.fixture
@@ -57,6 +59,24 @@ def test_a_pass_rebuilds_an_index_with_a_changed_entry(home: Path, byte: int) ->
         pass
 
     assert find_corruption(store_in(home).place.database) == ""
+
+
+@pytest.mark.parametrize("entry", [0, 5])
+def test_a_pass_rebuilds_an_index_whose_entry_claims_to_have_gigabytes(home: Path, entry: int) -> None:
+    place = store_in(home).place
+    content = bytearray(place.database.read_bytes())
+    for page in (number * PAGE_BYTES for number in pages_of(place, "by_tag")):
+        if content[page] == INDEX_LEAF:
+            at = page + int.from_bytes(content[page + 8 + 2 * entry :][:2])
+            content[at : at + 5] = b"\x8f\xff\xff\xff\x7f"
+    place.database.write_bytes(content)
+
+    while start_and_take_a_turn(home)[0]:
+        pass
+
+    assert find_corruption(place.database) == ""
+    with closing(store_in(home)) as store:
+        assert {name: store.get(name) for name in ROWS} == ROWS
 
 
 @pytest.mark.parametrize("part", ["by_tag", "items"])

@@ -50,7 +50,7 @@ from node.hospital.supply_chain.epcis.model import (
     uris_with_roles,
     vocabulary_uri,
 )
-from storage.sqlite import DAMAGED, FileDamagedError, FileSchema
+from storage.sqlite import FileDamagedError, FileSchema, is_corruption_error
 
 # --- The store --------------------------------------------------------------------------------------------------------
 
@@ -148,7 +148,7 @@ class EventStore:
                 self._add_plain_ids()
         except (sqlite3.DatabaseError, msgspec.DecodeError) as error:
             self._file.close()
-            if isinstance(error, sqlite3.DatabaseError) and error.sqlite_errorcode not in DAMAGED:
+            if isinstance(error, sqlite3.DatabaseError) and not is_corruption_error(error):
                 raise
             raise FileDamagedError(f"{path}: {error}") from None
         # Queries never wait for a long document that is being written.
