@@ -72,7 +72,7 @@ from node.hospital.vault.store_files import (
 )
 from node.hospital.vault.store_repair import check_index_entries_beside_tag, find_row, find_slot, rebuild_database
 from storage import journal
-from storage.sqlite import checkpoint_wal, find_corruption, is_out_of_memory
+from storage.sqlite import checkpoint_wal, find_corruption
 
 log = logging.getLogger("caretrace.custody")
 
@@ -562,9 +562,7 @@ class CustodyStore:
         try:
             try:
                 return call(*arguments)
-            except (OSError, MemoryError, sqlite3.Error) as error:
-                if is_out_of_memory(error):
-                    raise DatabaseDamagedError("an entry of the store's index does not fit into memory") from None
+            except OSError, MemoryError, sqlite3.Error:
                 with translate_store_errors():  # Entering it for each row would take as long as the query.
                     raise
         except DatabaseDamagedError as error:

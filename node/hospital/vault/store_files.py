@@ -51,7 +51,7 @@ from node.hospital.vault.rows import (
 from node.settings.config import Config
 from node.settings.home import Home
 from storage.files import make_folder
-from storage.sqlite import is_corruption_error
+from storage.sqlite import is_corruption_error, is_out_of_memory
 
 STORE = "store"
 """The usual name of the database's folder."""
@@ -127,7 +127,9 @@ def translate_store_errors() -> Iterator[None]:
     try:
         with translate_disk_errors():
             yield
-    except sqlite3.Error as error:
+    except (MemoryError, sqlite3.Error) as error:
+        if is_out_of_memory(error):
+            raise DatabaseDamagedError("the index of the store is damaged, or the node lacks memory") from None
         if getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL:
             raise VaultFullError("the disk of the store is full") from None
         if is_corruption_error(error):

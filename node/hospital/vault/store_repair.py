@@ -167,7 +167,8 @@ class _Salvage:
         unreadable = self._copy_singly() if self._failed_queries else []
         # A row that is lost must read as damaged, not as absent: it may be an objection. The index has its tag.
         self._failed_queries = 0
-        self._keep_damaged((slot, tag, b"") for slot, tag in self._read_index() if self._has_key(slot))
+        indexed = self._read_index(is_needed=bool(unreadable))
+        self._keep_damaged((slot, tag, b"") for slot, tag in indexed if self._has_key(slot))
         self._keep_damaged(self._unopened)
         # The index is damaged too, so the tags of these rows may be lost. With a random one, a scan still finds them.
         if self._failed_queries:
@@ -213,14 +214,13 @@ class _Salvage:
     def _has_key(self, slot: object) -> bool:
         return isinstance(slot, int) and slot in self._slots and self._keys.key(slot) != NO_KEY
 
-    def _read_index(self) -> Iterator[Any]:
-        """Yield slots and tags. Only here does a lack of memory count as damage: elsewhere that would lose rows."""
+    def _read_index(self, *, is_needed: bool) -> Iterator[Any]:
+        """Yield slots and tags. A lack of memory may be damage or real, so it is an error if the index is needed."""
         try:
             yield from self._read("SELECT rowid, tag FROM items INDEXED BY by_tag ORDER BY tag")
         except (MemoryError, sqlite3.Error) as error:
-            if not is_out_of_memory(error):
+            if is_needed or not is_out_of_memory(error):
                 raise
-            self._failed_queries += 1
 
     def _read(self, query: str, *values: int) -> Iterator[Any]:
         """Yield the results of a query up to the first damage."""
