@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from node.hospital.vault import store_repair
 from node.hospital.vault.errors import RowDamagedError
 from node.runtime.store_watch import StoreIntegrityWatch
 from storage.sqlite import find_corruption
@@ -77,6 +78,23 @@ def test_a_pass_rebuilds_an_index_whose_entry_claims_to_have_gigabytes(home: Pat
     assert find_corruption(place.database) == ""
     with closing(store_in(home)) as store:
         assert {name: store.get(name) for name in ROWS} == ROWS
+
+
+def test_a_lack_of_memory_never_replaces_an_index_that_has_the_only_tags_of_lost_rows(home: Path, monkeypatch) -> None:
+    def read_without_memory(salvage, query, *values, read=store_repair._Salvage._read):
+        if "by_tag" in query:
+            raise MemoryError
+        return read(salvage, query, *values)
+
+    monkeypatch.setattr(store_repair._Salvage, "_read", read_without_memory)
+    place = store_in(home).place
+    flip(place.database, max(pages_of(place, "items")) * PAGE_BYTES, 0x80)
+    before = place.database.read_bytes()
+
+    with pytest.raises(MemoryError):
+        store_repair.rebuild_database(place)
+
+    assert place.database.read_bytes() == before
 
 
 @pytest.mark.parametrize("part", ["by_tag", "items"])
