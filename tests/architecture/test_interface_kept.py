@@ -1,7 +1,5 @@
 """Programs that follow the manual of the previous release keep working, or get an upgrade step."""
 
-import re
-
 from tests.compatibility.record_interface import declared_by
 from tests.compatibility.recorded_interface import (
     DECLARED,
@@ -11,6 +9,7 @@ from tests.compatibility.recorded_interface import (
     is_within,
     load,
     losses,
+    not_run,
     unexplained,
 )
 from tests.support.source_tree import ROOT
@@ -26,17 +25,16 @@ def test_everything_that_the_previous_release_showed_is_still_there_or_has_an_up
 def test_the_answers_of_every_command_and_route_are_recorded_or_it_says_why_not() -> None:
     declared = load(DECLARED)
     answering = {name for name, each in declared["commands"].items() if "--json" in each["options"]}
-    lines = EVERY_COMMAND.read_text()
     answers = [load(lines.with_suffix(".json")) for lines in (EVERY_COMMAND, SLOW_COMMANDS)]
 
     recorded = {name for each in answers for name in (*each["commands"], *each["routes"])}
-    left_out = dict(re.findall(r"^not run: (.+?): (.+)$", lines, re.MULTILINE))
+    left_out = not_run()
 
     promised = {f"commands > {name}" for name in answering} | {f"routes > {name}" for name in declared["routes"]}
     missing = [place for place in promised if place.partition(" > ")[2] not in {*recorded, *left_out}]
 
     assert [place for place in missing if not is_within(place, load(UPGRADE_STEPS))] == []
-    assert recorded & set(left_out) == set()
+    assert recorded & left_out == set()
 
 
 def test_an_option_may_accept_more_but_not_less() -> None:

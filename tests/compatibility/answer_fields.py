@@ -3,9 +3,10 @@
 import json
 import re
 import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Any
 
+from tests.compatibility.recorded_interface import is_within
 from tests.compatibility.recording_socket import Exchange
 from tests.compatibility.typed_session import Session
 
@@ -108,3 +109,21 @@ def joined(first: Any, second: Any) -> Any:
         second = second or {}
         return {name: joined(first.get(name), second.get(name)) for name in {**first, **second}}
     return either(first or ABSENT, second or ABSENT)
+
+
+def renewed(recorded: Json, current: Json, changed: Collection[str], place: str = "") -> Json:
+    """Return the new record, with the types and absences that the old one knew: two runs do not meet every chance.
+
+    ``changed`` are the places with an upgrade step. The old record's order stays, so that a diff shows the changes.
+    """
+    record: Json = {}
+    for name, each in (recorded | current).items():
+        below = f"{place} > {name}" if place else name
+        if name not in recorded or is_within(below, changed):
+            if name in current:
+                record[name] = each
+        elif isinstance(each, dict):
+            record[name] = renewed(recorded[name], current.get(name, {}), changed, below)
+        else:
+            record[name] = either(recorded[name], current.get(name, ABSENT))
+    return record

@@ -18,14 +18,16 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT))
 
-from tests.compatibility.answer_fields import answered_fields, joined  # noqa: E402
+from tests.compatibility.answer_fields import answered_fields, joined, renewed  # noqa: E402
 from tests.compatibility.recorded_interface import (  # noqa: E402
     DECLARED,
     EVERY_COMMAND,
     FOLDER,
     SLOW_COMMANDS,
+    UPGRADE_STEPS,
     Json,
     load,
+    not_run,
     save,
 )
 from tests.compatibility.typed_session import type_session  # noqa: E402
@@ -40,7 +42,8 @@ def main() -> None:
     save(DECLARED, shown_in_manual(declared_by(checkout), checkout))
     if wanted.answers:
         for lines in (EVERY_COMMAND, SLOW_COMMANDS):
-            save(lines.with_suffix(".json"), answered_by(checkout, lines))
+            record = lines.with_suffix(".json")
+            save(record, renewed(load(record), answered_by(checkout, lines), load(UPGRADE_STEPS)))
 
 
 def shown_in_manual(declared: Json, checkout: Path) -> Json:
@@ -64,12 +67,14 @@ def declared_by(checkout: Path, codes: Iterable[str] = ()) -> Json:
 
 
 def answered_by(checkout: Path, lines: Path) -> Json:
-    """Type the lines twice, to tell which fields depend on chance."""
+    """Type the lines twice, to tell which fields depend on chance. Routes that are only asked in passing stay out."""
     runs = []
     for _ in range(2):
         with tempfile.TemporaryDirectory(prefix="caretrace-") as folder:
             runs.append(answered_fields(type_session(lines, checkout, Path(folder)), load(DECLARED)))
     answers: Json = joined(*runs)
+    for route in not_run():
+        answers["routes"].pop(route, None)
     return answers
 
 

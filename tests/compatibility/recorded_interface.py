@@ -8,6 +8,7 @@ A *place* is a path in that tree, such as ``commands > caretrace status > option
 """
 
 import json
+import re
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
@@ -27,6 +28,11 @@ HOW_TO_GO_ON = "Restore it, or write an upgrade step and quote it in tests/compa
 def load(path: Path) -> Json:
     content: Json = json.loads(path.read_text(encoding="utf-8")) if path.exists() else {}
     return content
+
+
+def not_run() -> set[str]:
+    """Return the commands and routes that no line is meant to cover."""
+    return set(re.findall(r"^not run: (.+?): .+$", EVERY_COMMAND.read_text(encoding="utf-8"), re.MULTILINE))
 
 
 def save(path: Path, record: Json) -> None:

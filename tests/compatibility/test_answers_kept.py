@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.answer_fields import answered_fields, lost_fields
+from tests.compatibility.answer_fields import answered_fields, lost_fields, renewed
 from tests.compatibility.record_interface import declared_by
 from tests.compatibility.recorded_interface import EVERY_COMMAND, SLOW_COMMANDS, load, unexplained
 from tests.compatibility.typed_session import type_session
@@ -31,3 +31,14 @@ def test_a_field_that_is_gone_or_of_another_type_is_named() -> None:
         ("caretrace status > height", "is text instead of number"),
         ("caretrace status > primary", "is gone"),
     ]
+
+
+def test_a_new_record_keeps_what_depends_on_chance_and_drops_what_has_an_upgrade_step() -> None:
+    recorded = {"status": {"primary": "null or text", "behind": "absent or text", "old": "text", "height": "text"}}
+    current = {"status": {"primary": "text", "height": "number", "new": "text"}}
+
+    record = renewed(recorded, current, ["status > old", "status > height"])
+
+    assert record == {
+        "status": {"primary": "null or text", "behind": "absent or text", "height": "number", "new": "text"}
+    }
