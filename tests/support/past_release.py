@@ -15,8 +15,6 @@ from pathlib import Path
 from tests.support.required_programs import MISSING, require_program, skip_unless_ci
 from tests.support.source_tree import ROOT
 
-OLD_PYTHON = "python3.11"
-"""Every earlier release runs on it, so that an upgrade in a test also changes the interpreter."""
 VERSION_0 = "77cfba0"
 """The last program that knows protocol version 0 alone. What users stored with it must keep working."""
 VERSION_1 = "cfeebc1"
@@ -42,9 +40,11 @@ RELEASE_0_11 = "8e62e5af7"
 RELEASE_0_12 = "c2f9bd68e"
 """Release 0.12.1. Its responses do not say how current they are, and it knows no more than protocol version 7."""
 RELEASE_0_13 = "65d1e874b"
-"""Release 0.13.2, the previous one: its nodes work beside today's."""
+"""Release 0.13.2. Hospitals still upgrade from it, so its nodes work beside today's."""
 RELEASE_0_13_3 = "a7173f644"
 """Release 0.13.3, the first with a journal. It knows protocol version 9 only as a draft."""
+RELEASE_0_14 = "394fc516e"
+"""Release 0.14.0, the previous one. It knows protocol version 9."""
 COMMITS = {
     VERSION_0: "77cfba0e92bca8d1bb9028284cd93a01c87f7a30",
     VERSION_1: "cfeebc1ae8c856768b24d04a1221b677c4d68e71",
@@ -60,6 +60,7 @@ COMMITS = {
     RELEASE_0_12: "c2f9bd68ed291885c88689355f83af38c6e1ae8f",
     RELEASE_0_13: "65d1e874b174f461cf5bcc430053aabb1cd1deb2",
     RELEASE_0_13_3: "a7173f64480a2a47877da02271e42ca1efe6a37f",
+    RELEASE_0_14: "394fc516eaae7bf6dc3b88d407b67059c85ba314",
 }
 
 
@@ -133,24 +134,34 @@ def versions_of(checkout: Path) -> set[str]:
     return {pin.split()[0] for pin in pins_of(checkout)}
 
 
-def find_old_python() -> str:
+def python_version_of(checkout: Path) -> str:
+    """Return the Python that a release names. Those before 0.14.0 name none, and all of them run on 3.11."""
+    named = checkout / ".python-version"
+    return named.read_text().strip() if named.exists() else "3.11"
+
+
+def find_python(version: str) -> str:
     """Return an interpreter that runs. A version manager leaves commands in PATH that only print an error."""
-    for python in filter(None, (shutil.which(OLD_PYTHON, path=each) for each in os.get_exec_path())):
+    command = f"python{version}"
+    folders = [Path(sys.executable).parent, *os.get_exec_path()]
+    for python in filter(None, (shutil.which(command, path=each) for each in folders)):
         if subprocess.run([python, "-V"], capture_output=True, check=False).returncode == 0:
             return python
-    return skip_unless_ci(f"{MISSING}: {OLD_PYTHON}, for earlier releases. One way to get it: uv python install 3.11")
+    return skip_unless_ci(f"{MISSING}: {command}, for earlier releases. One way to get it: uv python install {version}")
 
 
 def make_environment(folder: Path, releases: Path) -> None:
     """Begin with the packages of the most similar release that is built: pip then installs only what differs."""
     environment = folder / ".venv"
-    subprocess.run([find_old_python(), "-m", "venv", "--without-pip", "--clear", environment], check=True)
-    built = sorted(stamp.parents[1] for stamp in releases.glob("*/.venv/built-in"))
+    version = python_version_of(folder)
+    subprocess.run([find_python(version), "-m", "venv", "--without-pip", "--clear", environment], check=True)
+    stamps = sorted(releases.glob("*/.venv/built-in"))
+    built = [stamp.parents[1] for stamp in stamps if python_version_of(stamp.parents[1]) == version]
     if not built:
         return
     wanted = versions_of(folder)
     similar = min(built, key=lambda each: len(wanted - versions_of(each)))
-    packages = Path(".venv", "lib", OLD_PYTHON, "site-packages")
+    packages = Path(".venv", "lib", f"python{version}", "site-packages")
     shutil.rmtree(folder / packages)
     # Links are safe, because pip and Python replace files and never change them.
     own = shutil.ignore_patterns("caretrace*", "__editable__*")
