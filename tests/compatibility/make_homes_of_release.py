@@ -1,6 +1,6 @@
 """Makes ``releases/RELEASE.tar.xz`` with the real program of that release. Run it once, after each release.
 
-    .venv/bin/python -m tests.compatibility.make_homes_of_release 0.13.3
+    .venv/bin/python -m tests.compatibility.make_homes_of_release 0.14.0
 
 Every archive has the same story, so that one test opens them all:
 
@@ -13,6 +13,7 @@ Every archive has the same story, so that one test opens them all:
 From 0.13.2 on, north and south also have HL7 v2 feeds; ``Story.feed`` says what they have sent.
 From 0.13.3 on, north makes its backups itself, and only their journal has Pia's last record.
 From 0.14.0 on, the ledger also has a stop, a delegate's grant and an emergency without a quorum.
+The nodes stop during a second outage, whose emergency they still owe to the ledger.
 """
 
 import json
@@ -27,6 +28,7 @@ from testnet.demo_runner import DemoRunner
 from testnet.demo_transfer import vote_for_treatment_based_access
 from tests.compatibility.make_fixtures import pack
 from tests.support.feeding_hospital import MRNS, Hospital
+from tests.support.fixtures.stored_homes_fixtures import await_owed_entries
 from tests.support.jumping_clock import conditions_of
 from tests.support.past_release import past_release
 from tests.support.running_network import RunningNetwork, running_network, until
@@ -108,19 +110,35 @@ class Story:
         self.expected["results"] = sorted(south.readable_values())
 
     def use_version_9(self) -> None:
-        """Pia stops sharing with east, and Dora grants west for her. Ben reads while east and west are down."""
-        self.ask(f"consent grant --patient pia --to east --purpose TREAT {UNTIL}")
+        """Pia stops sharing with east, and Dora grants west for her. The ledger learns of an emergency in an outage."""
+        stopped = self.ask(f"consent grant --patient pia --to east --purpose TREAT {UNTIL}")["consent"]
         self.ask("consent revoke --patient pia --to east")
         self.ask("key new dora --no-passphrase")
         self.ask("patient register --as dora")
         self.ask("patient delegate --to dora --scope consent --until 2080-01-01 --as pia --yes")
-        self.ask(f"consent grant --patient pia --to west --purpose TREAT {UNTIL} --as dora")
+        delegated = self.ask(f"consent grant --patient pia --to west --purpose TREAT {UNTIL} --as dora")["consent"]
+        reported = self.read_without_a_quorum("ben")
+        self.network.start("east", "west")
+        await_owed_entries(self.network)
+        self.expected |= {"stopped": stopped, "delegated": delegated, "reported": reported}
+
+    def end_in_an_outage(self) -> None:
+        """Only the stores of north and south know of Nils's emergency, and owe it to the ledger."""
+        self.ask("key new nils --kind practitioner --no-passphrase")
+        self.ask(f"practitioner enrol nils --role physician {UNTIL}", "south")
+        self.expected["owed"] = self.read_without_a_quorum("nils")
+        assert all(self.network.status(name)["owed_entries"] for name in ("north", "south"))
+
+    def read_without_a_quorum(self, physician: str) -> str:
+        """East and west fail, and a physician of south reads Pia's first record. Return the emergency."""
+        until(self.network.is_level)
         self.network.kill("east", "west")
         until(lambda: all(self.network.status(name).get("in_outage") for name in ("north", "south")))
-        case = self.ask("access emergency --patient pia --reason OVRER --words unconscious --as ben", "south")["case"]
-        self.ask(f"record get {next(iter(self.texts))} --case {case} --as ben --out files/emergency.txt", "south")
-        self.network.start("east", "west")
-        until(lambda: not any(self.network.status(name).get("owed_entries") for name in self.network.names))
+        emergency = f"access emergency --patient pia --reason OVRER --words unconscious --as {physician}"
+        case: str = self.ask(emergency, "south")["case"]
+        record = next(iter(self.texts))
+        self.ask(f"record get {record} --case {case} --as {physician} --out files/{physician}.txt", "south")
+        return case
 
     def back_up_with_a_journal(self, recipient: str) -> None:
         """The folder is relative to the home, so that the node finds it wherever the archive is unpacked."""
@@ -165,6 +183,8 @@ def main(release: str) -> None:
         if version >= 9:
             story.use_version_9()
         story.take_along()
+        if version >= 9:
+            story.end_in_an_outage()
         assert network.status("north")["protocol"]["version"] == version
         replace(network, is_one_story=False).ask("testnet", "down")
         (story.folder / "note.txt").unlink()

@@ -10,17 +10,28 @@ from zipfile import ZipFile
 
 import pytest
 
+from caretrace.protocol.consent import Grant
 from node.hospital.backup.journal.restore_point import read_restore_point
 from node.settings.home import Home
 from tests.support.feeding_hospital import ALLERGIES, MRNS
 from tests.support.fixtures.move_to_version_6_fixtures import ask
-from tests.support.fixtures.stored_homes_fixtures import feeding_hospital, read_by_the_patient, started
+from tests.support.fixtures.stored_homes_fixtures import (
+    await_owed_entries,
+    feeding_hospital,
+    read_by_the_patient,
+    started,
+)
+from tests.support.raw_transactions import caller, outcome_of, provision
 from tests.support.running_network import RunningNetwork, until
 from tests.support.settled_charts import await_charts
 from tests.support.source_tree import ROOT
 from tests.support.stored_files import PASSPHRASE, STORED_RELEASES, Stored, has_journal, unpack_release
 
 pytestmark = pytest.mark.cluster
+
+
+def releases_from(least_version: int) -> list[str]:
+    return [release for release, (_, version) in STORED_RELEASES.items() if version >= least_version]
 
 
 @pytest.fixture(scope="module", params=STORED_RELEASES)
@@ -31,6 +42,7 @@ def stored(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 @pytest.fixture(scope="module")
 def network(stored: Stored) -> Iterator[RunningNetwork]:
     with started(stored) as running:
+        await_owed_entries(running)
         yield running
 
 
@@ -128,7 +140,7 @@ def test_the_journal_brings_back_the_record_that_no_backup_has(
         assert_pia_reads_all_but_the_erased_record(network, stored, tmp_path)
 
 
-@pytest.mark.parametrize("release", ["0.13.2", "0.13.3"])
+@pytest.mark.parametrize("release", releases_from(8))
 def test_what_the_feeds_have_sent_is_read_in_both_directions(
     release: str, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
@@ -137,6 +149,8 @@ def test_what_the_feeds_have_sent_is_read_in_both_directions(
         await_charts(network)
         for name, mrn in MRNS.items():
             reader = feeding_hospital(network, stored, name, mrn)
+            # The stored stay ends when no message has mentioned it for some weeks.
+            reader.ask("treatment", "declare", "--patient", mrn, "--reason", "referral", "--until", "30d")
 
             allergies = [each["code"]["text"] for each in reader.search("AllergyIntolerance")]
 
@@ -146,3 +160,61 @@ def test_what_the_feeds_have_sent_is_read_in_both_directions(
         assert found["4713"][0]["patient"] == stored.expected["charts"]["4713"]
         assert "Jörg" in str(found["4715"])
         assert "4712" in str(ask(network, "patient objections --node north"))
+
+
+@pytest.fixture(scope="module", params=releases_from(9))
+def stored_9(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Stored:
+    return unpack_release(tmp_path_factory.mktemp("n"), request.param)
+
+
+@pytest.fixture(scope="module")
+def network_9(stored_9: Stored) -> Iterator[RunningNetwork]:
+    with started(stored_9) as running:
+        yield running
+
+
+def test_the_stop_still_refuses_a_grant_from_before_it_and_lets_a_new_one_pass(
+    network_9: RunningNetwork, stored_9: Stored
+) -> None:
+    # Without a known height, a grant counts as signed before every stop.
+    waiting = caller(network_9, "pia", "north").call(
+        "consent.grant", Grant(provision(roles=(), members=("east",)), None)
+    )
+
+    outcome = outcome_of(network_9, "north", waiting)
+    granted = ask(network_9, "consent grant --patient pia --to east --purpose TREAT --node north")["consent"]
+
+    assert outcome == "consent.stopped"
+    assert ask(network_9, f"consent show {stored_9.expected['stopped']} --node north")["status"] == "revoked"
+    assert ask(network_9, f"consent show {granted} --node north")["status"] == "active"
+
+
+def test_the_grant_of_the_delegate_ends_with_her_delegation(network_9: RunningNetwork, stored_9: Stored) -> None:
+    show = f"consent show {stored_9.expected['delegated']} --node north"
+
+    before = ask(network_9, show)
+    ask(network_9, "patient delegate --to dora --scope consent --until 2070-01-01 --as pia --yes --node north")
+    after = ask(network_9, show)
+
+    assert (before["status"], before["delegate"]) == ("active", ask(network_9, "key show dora")["did"])
+    assert before["signed_period"]["end"].startswith("2090-01-01")
+    assert before["provision"]["period"]["end"].startswith("2080-01-01")
+    assert after["provision"]["period"]["end"].startswith("2070-01-01")
+
+
+@pytest.mark.parametrize(("case", "physician"), [("reported", "ben"), ("owed", "nils")])
+def test_an_emergency_without_a_quorum_is_in_the_trail_once_also_if_the_nodes_still_owed_it(
+    network_9: RunningNetwork, stored_9: Stored, case: str, physician: str
+) -> None:
+    await_owed_entries(network_9)
+
+    trail = ask(network_9, "audit patient pia --prove --node west")
+
+    entries = [each for each in trail["entries"] if each.get("case") == stored_9.expected[case]]
+    did = ask(network_9, f"key show {physician}")["did"]
+    assert trail["complete"]
+    assert [(each["action"], each["actor"], each["record"], each["served"]) for each in entries] == [
+        ("emergency", did, None, None),
+        ("read", did, next(iter(stored_9.expected["texts"])), True),
+    ]
+    assert all(each["claimed_time"] < each["time"] for each in entries)

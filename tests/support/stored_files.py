@@ -19,6 +19,7 @@ STORED_RELEASES = {
     "0.7.0": (past_release.VERSION_5, 5),
     "0.13.2": (past_release.RELEASE_0_13, 8),
     "0.13.3": (past_release.RELEASE_0_13_3, 8),
+    "0.14.0": (past_release.RELEASE_0_14, 9),
 }
 """The commit and the protocol version of each archive in ``RELEASES``."""
 PASSPHRASE = "of a stored wallet"
