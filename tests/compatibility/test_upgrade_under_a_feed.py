@@ -1,4 +1,4 @@
-"""A network of 0.13.2 upgrades node by node, while two hospitals treat one patient and send HL7 v2.
+"""A network of 0.13.2 or 0.14.0 upgrades node by node, while two hospitals treat one patient and send HL7 v2.
 
 Networks of earlier releases upgrade all their nodes at one time.
 """
@@ -21,6 +21,7 @@ from testnet.cluster import await_gateways, gateway_pid, start_gateways
 from testnet.demo_runner import DemoRunner
 from testnet.demo_transfer import vote_for_treatment_based_access
 from tests.support.feeding_hospital import ALLERGIES, MRNS, Hospital
+from tests.support.fixtures.stored_homes_fixtures import await_owed_entries
 from tests.support.jumping_clock import build_clock, give_clock, needs_compiler
 from tests.support.past_release import (
     RELEASE_0_8,
@@ -30,6 +31,7 @@ from tests.support.past_release import (
     RELEASE_0_11,
     RELEASE_0_12,
     RELEASE_0_13,
+    RELEASE_0_14,
     past_release,
 )
 from tests.support.running_network import RunningNetwork, installed_program, running_network, until
@@ -41,12 +43,14 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long, needs_compiler]
 VIRAL_LOAD = "20447-9^HIV 1 RNA^LN"
 OPT_OUT = f"CON|1|001{'|' * 9}R"
 PHYSICIANS = {"north": "nora", "south": "sven", "east": "emma"}
+PROTOCOLS = {RELEASE_0_13: "8", RELEASE_0_14: "9"}
+"""Networks of the earlier releases begin with version 6."""
 
 
 @contextmanager
 def network_with_feeds(release: str, folder: Path) -> Iterator[tuple[RunningNetwork, list[Hospital]]]:
     """Start a network of an earlier release, in which north and south have admitted one patient."""
-    options = ("--no-people", "--gateway", "--protocol", "8" if release == RELEASE_0_13 else "6")
+    options = ("--no-people", "--gateway", "--protocol", PROTOCOLS.get(release, "6"))
     clock = build_clock(folder.parent)
     with running_network(folder, *options, program=past_release(release).program, environment=clock) as old:
         for name in old.names:
@@ -212,6 +216,23 @@ def assert_a_stop_ends_a_grant_of_the_old_release(network: RunningNetwork, recor
     assert "stop-sharing" in [entry["action"] for entry in trail["entries"]]
 
 
+def read_in_an_emergency(network: RunningNetwork, patient: str, record: str, reader: str) -> str:
+    """Return the emergency in which a hospital's physician has read the record."""
+    by = ("--as", PHYSICIANS[reader], "--node", reader)
+    opened = network.ask(
+        "access", "emergency", "--patient", patient, "--reason", "OVRER", "--words", "unconscious", *by
+    )
+    assert "Observation" in network.run("record", "get", record, "--case", opened["case"], *by).stdout
+    return opened["case"]
+
+
+def assert_the_trail_has_one_read_in(network: RunningNetwork, patient: str, case: str) -> None:
+    trail = network.ask("audit", "patient", patient, "--prove", "--node", "north")
+
+    assert trail["complete"]
+    assert [each["action"] for each in trail["entries"] if each.get("case") == case] == ["emergency", "read"]
+
+
 def move_to_newest_version_under_the_feeds(network: RunningNetwork, hospitals: list[Hospital]) -> None:
     accept_upgrade(network, RELEASED, "north", "south", "east")
     for hospital in hospitals:
@@ -270,6 +291,39 @@ def test_charts_choices_and_backups_outlast_an_upgrade_from_0_13_2_node_by_node(
         move_to_newest_version_under_the_feeds(new, hospitals)
         send_and_read(north, south)
         assert_a_stop_ends_a_grant_of_the_old_release(new, record_of_lena)
+        assert_nothing_is_left_to_repair(hospitals)
+
+
+def test_a_node_works_beside_those_of_0_14_0_also_without_a_quorum(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("u") / "net"
+    with network_with_feeds(RELEASE_0_14, folder) as (old, hospitals):
+        new = replace(old, program=installed_program())
+        north, south = hospitals
+        record_at_north, consent = share_a_record(old, "ada", "north", reader="south")
+        record_at_south, _ = share_a_record(old, "mona", "south", reader="north")
+
+        upgrade_under_the_feeds(new, "north", hospitals)
+        send_and_read(north, south)
+
+        # Each program revokes at a node of the other release.
+        assert_revocation_holds(old, record_at_north, "south", consent, "--as", "ada", "--node", "north")
+        assert_revocation_holds(new, record_at_south, "north", "--to", "nora", "--as", "mona", "--node", "south")
+
+        old.kill("east", "west")
+        until(lambda: all(new.status(name).get("in_outage") for name in MRNS))
+        cases = {
+            "ada": read_in_an_emergency(old, "ada", record_at_north, "south"),
+            "mona": read_in_an_emergency(new, "mona", record_at_south, "north"),
+        }
+        # With two nodes of each release, every quorum needs both.
+        new.start("east")
+        old.start("west")
+        await_owed_entries(new)
+        new.settle()
+
+        for patient, case in cases.items():
+            assert_the_trail_has_one_read_in(new, patient, case)
+        assert old.ask("ledger", "verify", "--node", "west")["ok"]
         assert_nothing_is_left_to_repair(hospitals)
 
 

@@ -118,7 +118,7 @@ def test_nothing_is_lost_after_a_crash_a_backup_under_load_new_keys_and_a_second
 
 
 @pytest.mark.long
-def test_a_node_of_the_previous_release_with_backups_has_a_journal_after_its_upgrade(tmp_path):
+def test_a_node_of_0_13_2_with_backups_has_a_journal_after_its_upgrade(tmp_path):
     with running_network(tmp_path / "net", "--gateway", program=past_release(RELEASE_0_13).program) as network:
         north = LoadedHospital(network, tmp_path / "share")
         north.write_each_kind()
