@@ -88,17 +88,34 @@ static PyObject *root(PyObject *Py_UNUSED(module), PyObject *leaves) {
 static PyObject *get_name; /* "get" */
 
 /* Returns the bytes of one part of a key. */
+static PyObject *raw_number(PyObject *part) {
+    unsigned long long number = PyLong_AsUnsignedLongLong(part);
+    if (number == ULLONG_MAX && PyErr_Occurred()) return NULL;
+    char raw[8];
+    for (int at = 0; at < 8; at++) raw[at] = (char)(number >> (56 - 8 * at));
+    return PyBytes_FromStringAndSize(raw, 8);
+}
+
 static PyObject *raw_part(PyObject *part) {
     if (PyBytes_Check(part)) return Py_NewRef(part);
     if (PyUnicode_Check(part)) return PyUnicode_AsUTF8String(part);
-    if (PyLong_Check(part)) return PyObject_CallMethod(part, "to_bytes", "is", 8, "big");
+    if (PyLong_Check(part)) return raw_number(part);
     if (PyObject_CheckBuffer(part)) return PyBytes_FromObject(part);
     return PyErr_Format(PyExc_TypeError, "a part of a key cannot be of the type %s", Py_TYPE(part)->tp_name);
 }
 
+enum { PARTS_MAX = 8 };
+
 static PyObject *key_of(PyObject *word, PyObject *const *parts, Py_ssize_t count) {
-    PyObject *key = Py_NewRef(word);
-    for (Py_ssize_t at = 0; key && at < count; at++) PyBytes_ConcatAndDel(&key, raw_part(parts[at]));
+    if (!count) return Py_NewRef(word);
+    if (count > PARTS_MAX) return refuse("a key has too many parts");
+    PyObject *raw[1 + PARTS_MAX] = {word};
+    Py_ssize_t made = 0, size = PyBytes_GET_SIZE(word);
+    while (made < count && (raw[1 + made] = raw_part(parts[made]))) size += PyBytes_GET_SIZE(raw[++made]);
+    PyObject *key = made == count ? PyBytes_FromStringAndSize(NULL, size) : NULL;
+    for (Py_ssize_t at = 0, filled = 0; key && at <= count; filled += PyBytes_GET_SIZE(raw[at++]))
+        memcpy(PyBytes_AS_STRING(key) + filled, PyBytes_AS_STRING(raw[at]), PyBytes_GET_SIZE(raw[at]));
+    while (made) Py_DECREF(raw[made--]);
     return key;
 }
 
