@@ -10,7 +10,6 @@ the properties of a method, such as ``urgent`` and ``sponsored``.
 """
 
 from collections.abc import Iterable, Sequence
-from functools import cache
 from hashlib import sha256
 from typing import Annotated, Any
 
@@ -119,17 +118,6 @@ class Transaction(msgspec.Struct, frozen=True, gc=False, kw_only=True):
             verify_signature(public_key, preimage, self.signatures[place])
 
 
-def calls_of(transactions: Iterable[Transaction], *kinds: type[Value]) -> list[Transaction]:
-    """Return the transactions whose arguments are of these kinds. For a block, this is faster than ``isinstance``."""
-    names = _method_names(kinds)
-    return [transaction for transaction in transactions if transaction.method.name in names]
-
-
-@cache
-def _method_names(kinds: tuple[type[Value], ...]) -> frozenset[str]:
-    return frozenset(name for name, method in METHODS.items() if issubclass(method.arguments, kinds))
-
-
 def signing_preimage(body: bytes) -> bytes:
     """Return the bytes that each signer of a body signs."""
     return b"CARETRACE/tx/1" + digest(body)
@@ -182,6 +170,27 @@ def decode_transaction(envelope: bytes, leaf: bytes = b"", *, unknown: Method | 
     )
 
 
+class _SignedPart(msgspec.Struct, array_like=True, gc=False):
+    body: memoryview
+
+
+class _BodyUpToPayer(msgspec.Struct, array_like=True, gc=False):
+    version: int
+    chain_id: memoryview
+    nonce: memoryview
+    not_after_s: int
+    payer: str
+
+
+_decode_signed_part = msgspec.msgpack.Decoder(_SignedPart).decode
+_decode_up_to_payer = msgspec.msgpack.Decoder(_BodyUpToPayer).decode
+
+
+def payer_of(envelope: bytes) -> str:
+    """Return the payer of a committed transaction. This checks nothing, and skips the other fields."""
+    return _decode_up_to_payer(_decode_signed_part(envelope).body).payer
+
+
 def encode_body(
     chain_id: bytes,
     nonce: bytes,
@@ -230,13 +239,16 @@ def joint_ids(signer: bytes, salt: bytes, count: int) -> tuple[bytes, ...]:
     return tuple(derived_id(root, index) for index in range(count))
 
 
+REGISTERING_CALLS = (RegisterRecords, RegisterRecord, RegisterRecordOfKinds, AmendRecord, AmendRecordOfKinds)
+
+
 def registered_records(transaction: Transaction) -> dict[bytes, bytes]:
     """Return the commitments of the records that a transaction registers, by id. Corrections count as records."""
     arguments = transaction.arguments
     if isinstance(arguments, RegisterRecords):
         ids = joint_ids(transaction.body.signers[0], arguments.salt, len(arguments.records))
         return {record: each.commitment for record, each in zip(ids, arguments.records, strict=True)}
-    if isinstance(arguments, RegisterRecord | AmendRecord | RegisterRecordOfKinds | AmendRecordOfKinds):
+    if isinstance(arguments, REGISTERING_CALLS):
         return {derived_id(transaction.id): arguments.commitment}
     return {}
 

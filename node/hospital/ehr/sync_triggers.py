@@ -151,7 +151,7 @@ def emergency_patients_in(block: CommittedBlock) -> list[bytes]:
 
 def patients_to_sync_in(block: CommittedBlock) -> list[bytes]:
     """Return the patients of a block's new emergencies, consents and treatments. A revocation may end a sync."""
-    events = (event for prefix in ("consent.", "treatment.") for _, event in block.events(prefix))
+    events = (event for _, event in block.events(("consent.", "treatment.")))
     others = [
         event.patient for event in events if isinstance(event, ConsentGranted | ConsentRevoked | TreatmentDeclared)
     ]

@@ -7,15 +7,18 @@ twice when an older ledger is restored. So each worker says how it finds its pen
 import logging
 import math
 from abc import ABC, abstractmethod
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property, partial
+from itertools import chain
 from typing import ClassVar, override
 
 import trio
 
 from caretrace.protocol.block import OUTCOME, Event, Header
-from caretrace.protocol.transaction import Transaction
+from caretrace.protocol.codec import Value
+from caretrace.protocol.transaction import METHODS, Transaction
 from node.hospital.member.context import MemberContext
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, VaultFullError, VaultUnreachableError
 
@@ -33,19 +36,31 @@ class CommittedBlock:
     header: Header
     transactions: Sequence[Transaction]
     outcomes: Sequence[bytes]
+    _decoded: dict[int, tuple[Event, ...]] = field(default_factory=dict, init=False, repr=False, compare=False)
 
+    # Dozens of workers ask each block, mostly for methods that it lacks. So none goes through all its transactions.
     @cached_property
-    def _methods(self) -> set[str]:
-        return {transaction.method.name for transaction in self.transactions}
+    def _places_by_method(self) -> dict[str, list[int]]:
+        places = defaultdict[str, list[int]](list)
+        for place, transaction in enumerate(self.transactions):
+            places[transaction.method.name].append(place)
+        return places
 
-    def events(self, method_prefix: str) -> Iterator[tuple[Transaction, Event]]:
-        """Yield the events of the transactions whose method has this prefix. Other outcomes are not decoded."""
-        # Most workers ask for methods that most blocks lack.
-        if not any(method.startswith(method_prefix) for method in self._methods):
-            return
-        for transaction, outcome in zip(self.transactions, self.outcomes, strict=True):
-            if transaction.method.name.startswith(method_prefix):
-                yield from ((transaction, event) for event in OUTCOME.decode(outcome).events)
+    def _places(self, is_wanted: Callable[[str], bool]) -> list[int]:
+        return sorted(chain(*(places for name, places in self._places_by_method.items() if is_wanted(name))))
+
+    def calls(self, *kinds: type[Value]) -> list[Transaction]:
+        """Return the transactions whose arguments are of these kinds, in their order."""
+        places = self._places(lambda name: issubclass(METHODS[name].arguments, kinds))
+        return [self.transactions[place] for place in places]
+
+    def events(self, method_prefix: str | tuple[str, ...]) -> Iterator[tuple[Transaction, Event]]:
+        """Yield the events of the transactions whose method has such a prefix. Other outcomes are not decoded."""
+        for place in self._places(lambda name: name.startswith(method_prefix)):
+            if place not in self._decoded:
+                self._decoded[place] = OUTCOME.decode(self.outcomes[place]).events
+            for event in self._decoded[place]:
+                yield self.transactions[place], event
 
 
 class Worker[Key: Hashable](ABC):

@@ -22,7 +22,7 @@ from caretrace.protocol.product_state import (
     REGULATORS,
     HoldingEntry,
 )
-from caretrace.protocol.transaction import calls_of, derived_id
+from caretrace.protocol.transaction import derived_id
 from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import RAW, PeerRpcMethod, collect_peer_handlers
 from node.hospital.member.workers import CommittedBlock, Worker
@@ -133,7 +133,7 @@ class PartnerMessageWorker(Worker[bytes]):
     @override
     def jobs_in_block(self, block: CommittedBlock) -> list[bytes]:
         """Return the new shipments. The ledger does not say which of them are this member's."""
-        return [derived_id(each.id) for each in calls_of(block.transactions, Ship, SendBack)]
+        return [derived_id(each.id) for each in block.calls(Ship, SendBack)]
 
     @override
     async def pending_jobs(self) -> list[bytes]:

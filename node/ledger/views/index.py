@@ -26,8 +26,8 @@ from typing import NamedTuple
 import trio
 from msgspec.msgpack import Decoder
 
-from caretrace.protocol.access import AccessDenied
-from caretrace.protocol.block import Event, Outcome
+from caretrace.protocol.access import AccessDenied, AccessPermitted
+from caretrace.protocol.block import Event, Header, Outcome
 from caretrace.protocol.codec import encode
 from caretrace.protocol.consent import CareTeamChanged, ConsentGranted
 from caretrace.protocol.declaring import StateReader
@@ -47,7 +47,7 @@ from caretrace.protocol.study import (
     StudyWithdrawn,
     WithdrawalSealed,
 )
-from caretrace.protocol.transaction import Body, Envelope
+from caretrace.protocol.transaction import payer_of
 from node.ledger.contracts.consent import CARE_TEAM_LISTS, CARE_TEAMS
 from node.ledger.contracts.entries import (
     CONSENTS,
@@ -83,9 +83,6 @@ _BLOCKS = b"b"
 _RESEARCH = b"e"
 _ENROLMENTS = b"n"
 _TIME_BYTES = 8
-_ResearchChange = (
-    ResearchRuleSet | ResearchRuleSealed | ResearchRuleEnded | StudyWithdrawn | WithdrawalSealed | PatientMoved
-)
 
 
 class _Position(NamedTuple):
@@ -110,8 +107,8 @@ _decode_unsettled = Decoder(_Unsettled).decode
 _decode_position = Decoder(_Position).decode
 # Stored blocks are known to be canonical, so these decoders skip that check.
 _decode_outcome = Decoder(Outcome).decode
-_decode_envelope = Decoder(Envelope).decode
-_decode_body = Decoder(Body).decode
+# The index reads each consent once. The table's cache would keep it, and drop those that requests need.
+_decode_consent = Decoder(ConsentEntry).decode
 
 
 class LedgerIndex:
@@ -403,14 +400,8 @@ class LedgerIndex:
             block = ledger.block(height)
             events = [event for outcome in block.outcomes for event in _decode_outcome(outcome).events]
             for event in events:
-                keys.update(_keys_of_event(ledger, event))
-                if isinstance(event, _ResearchChange):
-                    keys.add(_RESEARCH + height_key(height) + event.patient)
-                elif isinstance(event, PractitionerEnrolled):
-                    time = block.header.time_ms.to_bytes(_TIME_BYTES, "big")
-                    keys.add(_ENROLMENTS + event.practitioner + time + event.role.encode())
-            payers = {_decode_body(_decode_envelope(envelope).body).payer for envelope in block.envelopes}
-            members = payers | _members_in(ledger.state, events)
+                keys.update(_keys_of_event(ledger, block.header, event))
+            members = set(map(payer_of, block.envelopes)) | _members_in(ledger.state, events)
             keys.update(_member_prefix(_BLOCKS, name) + height_key(height) for name in members)
             if (work := work + 1 + len(block.outcomes)) >= WORK_PER_TURN:
                 return height
@@ -429,23 +420,32 @@ def _member_prefix(kind: bytes, member: str) -> bytes:
     return kind + member.encode() + b"\0"
 
 
-def _keys_of_event(ledger: Ledger, event: Event) -> Iterable[bytes]:
-    match event:
+def _keys_of_event(ledger: Ledger, header: Header, event: Event) -> Iterable[bytes]:
+    match event:  # The most frequent come first.
+        case AccessPermitted():
+            return ()
+        case ConsentGranted():
+            stored = ledger.state.get(CONSENTS.key(event.consent))
+            return _keys_of_consent(ledger.state, event.consent, _decode_consent(stored)) if stored else ()
         case RecordRegistered() | RecordAddedAgain() | RecordAmended():
             return [_member_prefix(_RECORDS, event.custodian) + event.record]
         case RecordHeld():
             return [_member_prefix(_RECORDS, event.member) + event.record]
-        case ConsentGranted():
-            return _keys_of_consent(ledger.state, event.consent, CONSENTS.get(ledger.state, event.consent))
         case CareTeamChanged():
             return _grantee_keys(event.patient, event.joining)
         case DelegationMade() | GuardianAppointed():
             return _grantee_keys(event.patient, [event.delegate])
         case PatientRegistered():
             return [_PATIENTS + event.patient]
+        case PractitionerEnrolled():
+            time = header.time_ms.to_bytes(_TIME_BYTES, "big")
+            return [_ENROLMENTS + event.practitioner + time + event.role.encode()]
+        case ResearchRuleSet() | ResearchRuleSealed() | ResearchRuleEnded() | StudyWithdrawn() | WithdrawalSealed():
+            return [_RESEARCH + height_key(header.height) + event.patient]
         case PatientMoved():
             prefix = _member_prefix(_BLOCKS, event.member)
-            return [prefix + height_key(height) for height, _ in ledger.trail(event.patient)]
+            blocks = [prefix + height_key(height) for height, _ in ledger.trail(event.patient)]
+            return [_RESEARCH + height_key(header.height) + event.patient, *blocks]
     return product_index.keys_of_event(ledger.state, event)
 
 
@@ -469,8 +469,8 @@ def _grantee_keys(patient: bytes, people: Iterable[bytes]) -> list[bytes]:
     return [_GRANTEES + did + patient for did in people]
 
 
-def _keys_of_consent(state: StateReader, consent: bytes, entry: ConsentEntry | None) -> list[bytes]:
-    if entry is None or entry.ended_ms is not None or entry.is_exclusion:
+def _keys_of_consent(state: StateReader, consent: bytes, entry: ConsentEntry) -> list[bytes]:
+    if entry.ended_ms is not None or entry.is_exclusion:
         return []
     terms = [_TERMS + entry.patient + entry.delegate] if entry.delegate and GRANT_TERMS.get(state, consent) else []
     return terms + _grantee_keys(entry.patient, entry.provision.practitioners)

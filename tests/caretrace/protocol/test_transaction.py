@@ -20,6 +20,7 @@ from caretrace.protocol.transaction import (
     decode_transaction,
     encode_body,
     envelope_leaf,
+    payer_of,
     sign_body,
     signing_preimage,
     transaction_id,
@@ -311,6 +312,7 @@ def test_what_is_written_and_signed_is_read_back_and_verifies(written: Written) 
 
     assert transaction.arguments == written.arguments
     assert transaction.body_bytes == written.body
+    assert payer_of(written.envelope) == transaction.body.payer
     assert verifies(transaction)
 
 

@@ -99,7 +99,7 @@ class PersonNoticeExchange(PersistentPatientWorker):
     @override
     def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
         """Yield the charts whose exclusions have changed, if this hospital can read their topics."""
-        events = (event for method in ("consent.exclude", "consent.end_exclusion") for _, event in block.events(method))
+        events = (event for _, event in block.events(("consent.exclude", "consent.end_exclusion")))
         charts = (each.patient for each in events if isinstance(each, ExclusionSet | ExclusionEnded))
         return filter(partial(_keeps_label_key, self._context.state, self._context.member), charts)
 

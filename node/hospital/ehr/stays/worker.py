@@ -179,9 +179,8 @@ class TreatmentWorker(PersistentPatientWorker):
         for _, event in block.events("treatment."):
             if isinstance(event, TreatmentDeclared | TreatmentEnded) and event.member == self._context.member:
                 yield event.patient
-        for method in ("consent.exclude", "consent.end_exclusion"):
-            events = (event for _, event in block.events(method))
-            yield from (each.patient for each in events if isinstance(each, ExclusionSet | ExclusionEnded))
+        events = (event for _, event in block.events(("consent.exclude", "consent.end_exclusion")))
+        yield from (each.patient for each in events if isinstance(each, ExclusionSet | ExclusionEnded))
 
     @override
     def rescan(self) -> None:

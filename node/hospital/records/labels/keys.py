@@ -13,7 +13,6 @@ from nacl.utils import random
 
 from caretrace.protocol.consent import ConsentRevoked, EndExclusion, Revoke
 from caretrace.protocol.record import RequestErasure
-from caretrace.protocol.transaction import calls_of
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, Worker
@@ -132,7 +131,7 @@ class LabelKeyStore(Worker[bytes]):
     @override
     def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
         """Yield the patients of erasures and of ended rules: one may have had a patient's last label."""
-        for transaction in calls_of(block.transactions, RequestErasure, Revoke, EndExclusion):
+        for transaction in block.calls(RequestErasure, Revoke, EndExclusion):
             yield from self._patient_of(transaction.arguments)
         yield from (event.patient for _, event in block.events("consent.stop") if isinstance(event, ConsentRevoked))
 

@@ -13,7 +13,6 @@ from typing import override
 from caretrace.protocol.consent import ConsentRevoked, ExclusionSet, Provision
 from caretrace.protocol.people import DelegationEnded, DelegationMade, GuardianAppointed, GuardianshipEnded
 from caretrace.protocol.record import DestroyedRecord, HoldRecord, RecordAmended
-from caretrace.protocol.transaction import calls_of
 from node.hospital.member.context import MemberContext
 from node.hospital.member.row_worker import RowFollowingWorker
 from node.hospital.member.threads import in_thread
@@ -64,12 +63,11 @@ class CopyConsentWorker(RowFollowingWorker):
     @override
     def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
         """Yield the patients who may permit fewer copies after a block."""
-        for transaction in calls_of(block.transactions, HoldRecord, DestroyedRecord):
+        for transaction in block.calls(HoldRecord, DestroyedRecord):
             if transaction.body.payer == self._context.member:
                 self.track_copy(transaction.arguments.record)
-        for method in {each.method.name for each in block.transactions}:
-            if method.startswith(_RESTRICTING_METHODS):
-                yield from (each.patient for _, each in block.events(method) if isinstance(each, _RESTRICTING_EVENTS))
+        events = (event for _, event in block.events(_RESTRICTING_METHODS))
+        yield from (event.patient for event in events if isinstance(event, _RESTRICTING_EVENTS))
 
     @override
     async def pending_jobs(self) -> set[bytes]:

@@ -25,7 +25,6 @@ from caretrace.keys.encryption import SealError
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.erasure_certificate import Holder
 from caretrace.protocol.record import DestroyedRecord, HoldRecord, RequestErasure, RetainRecord, TakeBackCopy
-from caretrace.protocol.transaction import calls_of
 from node.hospital.member.context import MemberContext
 from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.threads import in_thread
@@ -178,13 +177,13 @@ class RecordErasureWorker(SingleJobWorker):
         if block.header.height != self._followed_height + 1:  # A fetched state has skipped blocks.
             self._retained = _RetainedRecords()
         self._followed_height = block.header.height
-        for transaction in calls_of(block.transactions, HoldRecord, RetainRecord, DestroyedRecord):
+        for transaction in block.calls(HoldRecord, RetainRecord, DestroyedRecord):
             if transaction.body.payer == self._custodian.member:
                 for records in self._retained.by_member.values():
                     records.discard(transaction.arguments.record)
                 if isinstance(transaction.arguments, HoldRecord):
                     self._answered_until_s.pop(transaction.arguments.record, None)
-        return [None] if calls_of(block.transactions, RequestErasure, TakeBackCopy) else []
+        return [None] if block.calls(RequestErasure, TakeBackCopy) else []
 
     @override
     async def do(self) -> bool:

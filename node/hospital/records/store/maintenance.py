@@ -13,7 +13,7 @@ from typing import override
 import trio
 
 from caretrace.protocol.record import DestroyedRecord
-from caretrace.protocol.transaction import Transaction, calls_of
+from caretrace.protocol.transaction import Transaction
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, Worker
@@ -110,7 +110,7 @@ class ErasedRecordKeyCleaner(Worker[bytes]):
     @override
     def jobs_in_block(self, block: CommittedBlock) -> Iterable[bytes]:
         """Return the records whose destruction this member has confirmed: its store may be older than that."""
-        return _destroyed(each for each in block.transactions if each.body.payer == self._context.member)
+        return _destroyed(each for each in block.calls(DestroyedRecord) if each.body.payer == self._context.member)
 
     @override
     async def pending_jobs(self) -> Iterable[bytes]:
@@ -174,4 +174,4 @@ class ErasedRecordKeyCleaner(Worker[bytes]):
 
 
 def _destroyed(transactions: Iterable[Transaction]) -> list[bytes]:
-    return [each.arguments.record for each in calls_of(transactions, DestroyedRecord)]
+    return [each.arguments.record for each in transactions if isinstance(each.arguments, DestroyedRecord)]

@@ -29,7 +29,7 @@ from caretrace.keys.encryption import SealError
 from caretrace.keys.private_file import write_private
 from caretrace.paths import exists
 from caretrace.protocol.ids import IdKind
-from caretrace.protocol.transaction import Transaction, registered_records
+from caretrace.protocol.transaction import REGISTERING_CALLS, Transaction, registered_records
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, Worker
@@ -131,7 +131,7 @@ class VaultScrubber(Worker[bytes]):
     @override
     def jobs_in_block(self, block: CommittedBlock) -> Iterable[bytes]:
         """Remember this member's new records for the next round."""
-        self._newest.extend(self._own_records(block.transactions))
+        self._newest.extend(self._own_records(block.calls(*REGISTERING_CALLS)))
         return ()
 
     @override

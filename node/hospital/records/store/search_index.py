@@ -45,7 +45,6 @@ from caretrace.protocol.record import (
     RegisterRecords,
     RequestErasure,
 )
-from caretrace.protocol.transaction import calls_of
 from caretrace.protocol.treatment import DeclareTreatment
 from node.formats.analysis.identity_keys import RECORD_URN
 from node.formats.analysis.isolated import AnalysisFailedError, LargeResource, analyse
@@ -354,11 +353,11 @@ class SearchIndex(Worker[bytes]):
     @override
     def on_block(self, block: CommittedBlock) -> None:
         """Also mark the records whose holders have changed, and prepare the charts that will be opened soon."""
-        for each in calls_of(block.transactions, HoldRecord, RequestErasure, DestroyedRecord):
+        for each in block.calls(HoldRecord, RequestErasure, DestroyedRecord):
             entry = RECORDS.get(self._context.state, each.arguments.record)
             if entry and (chart_index := self._chart_indexes.get(entry.patient)):
                 chart_index.groups.changed.add(each.arguments.record)
-        for declared in calls_of(block.transactions, DeclareTreatment):
+        for declared in block.calls(DeclareTreatment):
             patient = declared.arguments.patient
             if self._context.member in (declared.body.payer, *CUSTODIANS.get(self._context.state, patient)):
                 self._admitted.add(patient)
@@ -368,7 +367,7 @@ class SearchIndex(Worker[bytes]):
     @override
     def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
         """Yield the patients for whom this member has ingested records."""
-        for each in calls_of(block.transactions, RegisterRecord, RegisterRecordOfKinds, RegisterRecords):
+        for each in block.calls(RegisterRecord, RegisterRecordOfKinds, RegisterRecords):
             if each.body.payer == self._context.member:
                 yield each.arguments.patient
 
