@@ -325,13 +325,14 @@ def trail_entries_of_outcome(
     """
     singles = single_outcomes(outcome)
     counts = [each.count for each in outcome.events if isinstance(each, AccessDeniedOften)]
+    steps: _Steps = {}
     for single in singles:
         event = single.events[0]
         if single.code == "ok" and isinstance(event, AccessServed | AccessReceived):
             continue
         if single is not outcome and subject and all(getattr(event, name) != subject for name in event.subjects):
             continue
-        line = _show_entry(ledger, height, index, time_ms, single, subject)
+        line = _show_entry(ledger, height, index, time_ms, single, subject, steps)
         if single is not outcome:
             line.together = len(singles)
         # Refusals come last, and only the last one states their count.
@@ -349,8 +350,20 @@ class _Act(NamedTuple):
     patient: bytes | None = None
 
 
+class _Step(NamedTuple):
+    """An outcome in the trail of an access: its first event unless it is a refusal, its transaction, and its time."""
+
+    event: Event | None
+    transaction: str
+    time: str
+
+
+type _Steps = dict[tuple[int, int], _Step]
+"""By height and index. Reads that were permitted together usually share their serving and their confirmation."""
+
+
 def _show_entry(
-    ledger: LedgerReader, height: int, index: int, time_ms: int, outcome: Outcome, subject: bytes
+    ledger: LedgerReader, height: int, index: int, time_ms: int, outcome: Outcome, subject: bytes, steps: _Steps
 ) -> TrailLine:
     event = outcome.events[0]
     is_ok = outcome.code == "ok"
@@ -381,7 +394,7 @@ def _show_entry(
     if (claimed_ms := claimed_ms_of(outcome)) is not None:
         line.claimed_time = format_time_ms(claimed_ms)
     if isinstance(event, AccessPermitted):
-        _add_serving(line, ledger, event, is_disclosed=isinstance(outcome.events[-1], AccessServed))
+        _add_serving(line, ledger, event, steps, is_disclosed=isinstance(outcome.events[-1], AccessServed))
     add_study_fields(line, event, subject)
     _add_details(line, ledger.state, event)
     if isinstance(event, DelegationMade | GuardianAppointed):
@@ -437,7 +450,9 @@ def _tried(ledger: LedgerReader, height: int, index: int) -> _Act:
     return _Act(encode_did(did), body.payer, method.action)
 
 
-def _add_serving(line: TrailLine, ledger: LedgerReader, event: AccessPermitted, *, is_disclosed: bool) -> None:
+def _add_serving(
+    line: TrailLine, ledger: LedgerReader, event: AccessPermitted, steps: _Steps, *, is_disclosed: bool
+) -> None:
     """Add whether, when and by which transaction a permitted read was served."""
     line.access = format_id("access", event.access)
     line.until = format_time_ms(event.until_ms)
@@ -452,18 +467,23 @@ def _add_serving(line: TrailLine, ledger: LedgerReader, event: AccessPermitted, 
     line.served = access.served_height is not None
     if access.served_height is None:
         return
-    line.served_transaction, line.served_time = _came_of_it(ledger, event.access, access.served_height, AccessServed)
+    line.served_transaction, line.served_time = _came_of_it(ledger, event, access.served_height, AccessServed, steps)
     line.received = access.received_height is not None
     if (height := access.received_height) is not None:
-        line.received_transaction, line.received_time = _came_of_it(ledger, event.access, height, AccessReceived)
+        line.received_transaction, line.received_time = _came_of_it(ledger, event, height, AccessReceived, steps)
 
 
-def _came_of_it(ledger: LedgerReader, access: bytes, from_height: int, kind: type) -> tuple[str, str]:
+def _came_of_it(
+    ledger: LedgerReader, permit: AccessPermitted, from_height: int, kind: type, steps: _Steps
+) -> tuple[str, str]:
     """Return the transaction and the time of an event about an access."""
-    for height, index in ledger.trail(access, from_height=from_height):
-        outcome = ledger.outcome(height, index)
-        if outcome.code == "ok" and isinstance(single_outcomes(outcome)[0].events[0], kind):
-            return outcome.id.hex(), format_time_ms(ledger.header(height).time_ms)
+    for height, index in ledger.trail(permit.access, from_height=from_height):
+        if (height, index) not in steps:
+            outcome = ledger.outcome(height, index)
+            event = single_outcomes(outcome)[0].events[0] if outcome.code == "ok" else None
+            steps[height, index] = _Step(event, outcome.id.hex(), format_time_ms(ledger.header(height).time_ms))
+        if isinstance((step := steps[height, index]).event, kind):
+            return step.transaction, step.time
     raise AssertionError("the trail of an access lacks an event that the state records")
 
 

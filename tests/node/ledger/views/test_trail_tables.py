@@ -12,6 +12,9 @@ from caretrace.protocol.access import (
     AccessReceived,
     AccessServed,
     DisclosureGround,
+    PermittedRead,
+    Read,
+    ReadsServed,
     RecordsDisclosed,
     RecordsListed,
     RequestAccess,
@@ -49,7 +52,7 @@ from node.ledger.contracts.entries import (
 from node.ledger.contracts.people import CLAIMS
 from node.ledger.contracts.signers import KEY_OWNERS, ReplacementKeyOwnerEntry
 from node.ledger.views.rendering import format_id, format_time_ms
-from node.ledger.views.trail import network_audit_trail, show_member_removal, trail_outcomes
+from node.ledger.views.trail import network_audit_trail, show_member_removal, trail_entries_of_outcome, trail_outcomes
 from storage.database import HistoryIncompleteError
 from tests.support.given_outcomes import ACCESS, PERMITTED, GivenLedger, done, read, reads, refused, transaction_id
 from tests.support.given_state import (
@@ -438,6 +441,26 @@ def test_a_read_is_one_entry_with_what_came_of_it(heights, fields):
     (entry,) = audit(GivenLedger(state, done(read()), [done(SERVED), done(RECEIVED)]), PIA, 2)
 
     assert_has(entry, fields)
+
+
+def test_reads_that_were_served_together_load_their_serving_once():
+    accesses = [bytes([number]) * 32 for number in range(9)]
+    decided = replace(reads(), permitted=tuple(PermittedRead(each, RECORD, None, 0) for each in accesses))
+    about = {"patient": PIA, "requester": BEN, "member": "south", "custodian": "north", "purpose": "TREAT"}
+    servings = [
+        done(ReadsServed(reads=tuple(Read(each, RECORD) for each in some), refused=(), case=None, **about))
+        for some in (accesses[:4], accesses[4:])
+    ]
+    state = given(*(ACCESSES.put(access(served_height=2), each) for each in accesses))
+    ledger = GivenLedger(state, done(decided), servings)
+    outcome = ledger.outcome(1, 0)
+
+    with patch.object(ledger, "outcome", wraps=ledger.outcome) as load:
+        entries = [*trail_entries_of_outcome(ledger, 1, 0, 1000, outcome)]
+
+    first, second = (transaction_id(2, index).hex() for index in (0, 1))
+    assert [entry.served_transaction for entry in entries] == [first] * 4 + [second] * 5
+    assert load.call_count == 2
 
 
 def test_a_disclosed_record_is_served_by_its_own_transaction():
