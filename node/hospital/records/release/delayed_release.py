@@ -20,7 +20,7 @@ from node.hospital.records.store.held_records import find_label_key
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.table_rules import BY_RECORD, PART_OF_RECORD, Merge, prefer_own
 from node.hospital.vault.tables import ValueFamily
-from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, is_member_or_successor
+from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry, is_member_or_successor
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record import RELEASES, clinician_by_key
 from node.ledger.contracts.record_state import load_versions
@@ -72,7 +72,7 @@ class DelayedReleases:
 
     async def delay(self, reader: bytes, record: bytes) -> int | None:
         """Return until when (milliseconds since 1970) a reader has to wait for a record; None if not at all."""
-        if not isinstance(PEOPLE.get(self._context.state, reader), Patient):
+        if not isinstance(PEOPLE.get(self._context.state, reader), Patient) or not self._find_unreleased(record):
             return None
         (until_ms,) = await self.until([record])
         return until_ms
@@ -83,14 +83,20 @@ class DelayedReleases:
         key_of = cache(partial(find_label_key, self._data_keys))
         return await in_thread(lambda: [self._until_ms(record, key_of) for record in records], reads_only=True)
 
-    def _until_ms(self, record: bytes, key_of: Callable[[bytes], bytes | None]) -> int | None:
+    def _find_unreleased(self, record: bytes) -> RecordEntry | None:
+        """Return a record's entry if it may wait, as far as the ledger tells. Most do not, which spares a thread."""
         state = self._context.state
         entry = RECORDS.get(state, record)
         if entry is None or not entry.tags:
             return None
-        now_ms = self._context.clock.now_for(entry.time_ms)
-        if now_ms >= entry.time_ms + WAIT_MS_MAX or RELEASES.get(state, record) is not None:
+        is_over = self._context.clock.now_for(entry.time_ms) >= entry.time_ms + WAIT_MS_MAX
+        return None if is_over or RELEASES.get(state, record) is not None else entry
+
+    def _until_ms(self, record: bytes, key_of: Callable[[bytes], bytes | None]) -> int | None:
+        if (entry := self._find_unreleased(record)) is None:
             return None
+        state = self._context.state
+        now_ms = self._context.clock.now_for(entry.time_ms)
         key = key_of(entry.patient)
 
         def is_labelled(tags: tuple[bytes, ...]) -> bool:
