@@ -239,7 +239,8 @@ def joint_ids(signer: bytes, salt: bytes, count: int) -> tuple[bytes, ...]:
     return tuple(derived_id(root, index) for index in range(count))
 
 
-REGISTERING_CALLS = (RegisterRecords, RegisterRecord, RegisterRecordOfKinds, AmendRecord, AmendRecordOfKinds)
+_REGISTERING_ONE = (RegisterRecord, RegisterRecordOfKinds, AmendRecord, AmendRecordOfKinds)
+REGISTERING_CALLS = (RegisterRecords, *_REGISTERING_ONE)
 
 
 def registered_records(transaction: Transaction) -> dict[bytes, bytes]:
@@ -248,7 +249,7 @@ def registered_records(transaction: Transaction) -> dict[bytes, bytes]:
     if isinstance(arguments, RegisterRecords):
         ids = joint_ids(transaction.body.signers[0], arguments.salt, len(arguments.records))
         return {record: each.commitment for record, each in zip(ids, arguments.records, strict=True)}
-    if isinstance(arguments, REGISTERING_CALLS):
+    if isinstance(arguments, _REGISTERING_ONE):
         return {derived_id(transaction.id): arguments.commitment}
     return {}
 
