@@ -57,18 +57,16 @@ function* chunksOf(dataKey, blob) {
   }
 }
 
-/** The key that compares a content with its commitment. It opens nothing, so it can be handed on with a proof. */
-export const commitmentKeyOf = (dataKey) => derived(dataKey, 'CARETRACE/commitment-key/1');
-
-/** The key of a record's file name and date. */
-export const fileNameKeyOf = (dataKey) => derived(dataKey, 'CARETRACE/file-name-key/1');
-
-/** Content of a blob; nothing comes out before all of it is authenticated and is what the ledger commits to. */
+/**
+ * Return a blob's content, and two keys. Nothing comes out before all of it is authenticated and is what the ledger
+ * commits to. `commitmentKey` compares the content with its commitment. It opens nothing, so it can be handed on with a
+ * proof. `fileNameKey` opens the record's file name and date.
+ */
 export function openBlob(dataKey, blob, commitment) {
   const content = join(...chunksOf(dataKey, blob));
-  const found = blake2b(content, { key: commitmentKeyOf(dataKey), dkLen: 32 });
-  if (!same(found, commitment)) {
+  const commitmentKey = derived(dataKey, 'CARETRACE/commitment-key/1');
+  if (!same(blake2b(content, { key: commitmentKey, dkLen: 32 }), commitment)) {
     throw new Trouble('record.commitment_mismatch', 'the content is not the one that the ledger commits to');
   }
-  return content;
+  return { content, commitmentKey, fileNameKey: derived(dataKey, 'CARETRACE/file-name-key/1') };
 }

@@ -2,7 +2,8 @@
 import { Trouble } from './errors.js';
 
 const DECODER = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true });
-export const utf8 = (string) => new TextEncoder().encode(string);
+const ENCODER = new TextEncoder();
+export const utf8 = (string) => ENCODER.encode(string);
 export const text = (bytes) => DECODER.decode(bytes);
 
 export const join = (...parts) => joinAll(parts);
@@ -37,7 +38,12 @@ export function base64(bytes) {
     String.fromCharCode(...bytes.subarray(i * PIECE, (i + 1) * PIECE)));
   return btoa(pieces.join(''));
 }
-export const fromBase64 = (string) => Uint8Array.from(atob(string), (c) => c.charCodeAt(0));
+export function fromBase64(string) {
+  const characters = atob(string);
+  const bytes = new Uint8Array(characters.length);
+  for (let i = 0; i < bytes.length; i += 1) bytes[i] = characters.charCodeAt(i);
+  return bytes;
+}
 export const unbase64url = (string) => fromBase64(string.replace(/-/g, '+').replace(/_/g, '/'));
 
 export const random = (size) => crypto.getRandomValues(new Uint8Array(size));

@@ -1,5 +1,5 @@
 // Acts for clinicians who log in at the hospital: its node keeps their keys, and signs for them.
-import { commitmentKeyOf, fileNameKeyOf, openBlob } from './blobs.js';
+import { openBlob } from './blobs.js';
 import { LETTERS, fromBase64, rawId, unhex } from './bytes.js';
 import { Trouble } from './errors.js';
 import { proven, required } from './ledger.js';
@@ -44,11 +44,7 @@ async function readGroup(me, records, each) {
 async function open(me, { permit, key, content }) {
   const blob = content ? fromBase64(content)
     : new Uint8Array(await (await ask(me, 'GET', `/v1/accesses/${permit.access}/content`)).arrayBuffer());
-  const dataKey = unhex(key);
-  return {
-    access: rawId(LETTERS.access, permit.access), content: openBlob(dataKey, blob, unhex(permit.commitment)),
-    commitmentKey: commitmentKeyOf(dataKey), fileNameKey: fileNameKeyOf(dataKey),
-  };
+  return { access: rawId(LETTERS.access, permit.access), ...openBlob(unhex(key), blob, unhex(permit.commitment)) };
 }
 
 /** Have the node sign a call. If the ledger refuses it, the error has the facts and the proof, as with an own key. */

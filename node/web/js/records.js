@@ -1,5 +1,5 @@
 // Reading records: permit, ciphertext, the sealed key, and content that is what the ledger commits to.
-import { commitmentKeyOf, fileNameKeyOf, openBlob } from './blobs.js';
+import { openBlob } from './blobs.js';
 import { LETTERS, fromBase64, join, parseDid, rawId, same, sha256, typedId, unhex, utf8 } from './bytes.js';
 import { inOrder } from './calls.js';
 import { Trouble } from './errors.js';
@@ -25,23 +25,25 @@ const EMERGENCY_PURPOSE = 'ETREAT';
 const SINGLE = new Set(['record.register', 'record.amend', 'record.register/2', 'record.amend/2']);
 const TOGETHER = new Set(['record.register/3', 'record.register/4']);
 
-/** What a registration states as the commitment of a record; undefined if it does not register that record. */
-async function stated(registered, record) {
-  const { id, method, signers } = registered;
-  const { commitment, salt, records } = argumentsOf(registered);
-  const isNamed = async (root, index) => same(await sha256(join(root, new Uint8Array([0, 0, 0, index]))), record);
-  if (!TOGETHER.has(method)) return SINGLE.has(method) && (await isNamed(id, 0)) ? commitment : undefined;
-  const root = await sha256(join(utf8('CARETRACE/records/1'), signers[0], salt));
-  for (const [index, each] of records.entries()) if (await isNamed(root, index)) return each.commitment;
-  return undefined;
+/** For each registration, what `statedCommitments` has found: the records of a batch share a few registrations. */
+const COMMITMENTS = new WeakMap();
+
+/** The commitments that a registration states, by the ids of its records. */
+async function statedCommitments(registered) {
+  const { id, method, signers, code } = registered;
+  if (code !== 'ok' || !(SINGLE.has(method) || TOGETHER.has(method))) return new Map();
+  const stated = argumentsOf(registered);
+  const [root, records] = SINGLE.has(method) ? [id, [stated]]
+    : [await sha256(join(utf8('CARETRACE/records/1'), signers[0], stated.salt)), stated.records];
+  const idAt = async (index) => typedId(LETTERS.record, await sha256(join(root, new Uint8Array([0, 0, 0, index]))));
+  return new Map(await Promise.all(records.map(async ({ commitment }, index) => [await idAt(index), commitment])));
 }
 
 /** The commitment to a record's content, by the receipt of its registration. */
 export async function commitmentOf(registered, record) {
-  const raw = rawId(LETTERS.record, record);
-  // A record has one name: the last letter has bits that the id does not need.
-  const isOk = registered.code === 'ok' && typedId(LETTERS.record, raw) === record;
-  const commitment = isOk && await stated(registered, raw);
+  rawId(LETTERS.record, record); // Refuses what is no record's id.
+  if (!COMMITMENTS.has(registered)) COMMITMENTS.set(registered, statedCommitments(registered));
+  const commitment = (await COMMITMENTS.get(registered)).get(record);
   if (!commitment) throw new Trouble('receipt.invalid', 'the receipt of something else');
   return commitment;
 }
@@ -75,11 +77,9 @@ async function openRead(me, network, { access, record, purpose }, sealedKey, blo
 }
 
 function openWithKey(access, dataKey, blob, commitment) {
-  const content = openBlob(dataKey, blob, commitment);
-  const commitmentKey = commitmentKeyOf(dataKey);
-  const fileNameKey = fileNameKeyOf(dataKey);
+  const opened = openBlob(dataKey, blob, commitment);
   dataKey.fill(0);
-  return { access, content, commitmentKey, fileNameKey };
+  return { access, ...opened };
 }
 
 /** What a permit permits: the key comes last, so that nothing stands as read that could not be. */
@@ -104,10 +104,12 @@ export async function readRecords(me, network, records, purpose, emergency, each
     await readByLogin(me, records, each);
     return;
   }
-  const { protocol, in_outage: isInOutage } = await statusToSign(me, emergency);
   for (const some of groupsOf(records, CHECKED_MAX)) {
     // Many refusals would block permitted reads, so the ledger is asked only for what it permits.
-    const refused = await refusalsOf(me, some, purpose, emergency);
+    const checking = refusalsOf(me, some, purpose, emergency);
+    checking.catch(() => null); // It is awaited below, unless the status names an outage as the cause.
+    const { protocol, in_outage: isInOutage } = await statusToSign(me, emergency);
+    const refused = await checking;
     for (const [record, trouble] of refused) each(record, null, trouble);
     const permitted = some.filter(({ record }) => !refused.has(record));
     const cited = emergency ? rawId(LETTERS.case, emergency) : null;

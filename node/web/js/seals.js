@@ -9,30 +9,36 @@ const VERSION = utf8('HPKE-v1');
 const KEM = join(utf8('KEM'), Uint8Array.of(0, 0x20));
 const SUITE = join(utf8('HPKE'), Uint8Array.of(0, 0x20, 0, 1, 0, 3));
 const NOTHING = new Uint8Array(0);
+const NO_SALT = new Uint8Array(32); // WebCrypto's HMAC takes no empty key, and zeros give the same result.
 const WORDS_BYTES = 512;
 
 export async function hmac(key, data) {
-  // WebCrypto takes no empty key; zeros say the same.
-  const raw = key.length ? key : new Uint8Array(32);
-  const imported = await crypto.subtle.importKey('raw', raw, { name: 'HMAC', hash: 'SHA-256' }, false, ['sign']);
+  const imported = await crypto.subtle.importKey('raw', key, { name: 'HMAC', hash: 'SHA-256' }, false, ['sign']);
   return new Uint8Array(await crypto.subtle.sign('HMAC', imported, data));
 }
-const extract = (suite, salt, label, secret) => hmac(salt, join(VERSION, suite, utf8(label), secret));
-async function expand(suite, key, label, info, size) {
-  const wanted = join(Uint8Array.of(0, size), VERSION, suite, utf8(label), info, Uint8Array.of(1));
-  return (await hmac(key, wanted)).slice(0, size);
+
+const labelled = (suite, label, bytes) => join(VERSION, suite, utf8(label), bytes);
+const hashOf = (label, bytes) => hmac(NO_SALT, labelled(SUITE, label, bytes));
+let pskIdHash = null;
+
+/** HPKE's LabeledExtract of a secret. Returns the LabeledExpand of the result. */
+async function extract(suite, salt, secretLabel, secret) {
+  const key = await crypto.subtle.importKey('raw', labelled(suite, secretLabel, secret), 'HKDF', false, ['deriveBits']);
+  return async (label, context, size) => {
+    const info = join(Uint8Array.of(0, size), labelled(suite, label, context));
+    return new Uint8Array(await crypto.subtle.deriveBits({ name: 'HKDF', hash: 'SHA-256', salt, info }, key, 8 * size));
+  };
 }
 
 async function cipherOf(secretKey, theirs, encapsulated, recipient, info) {
   const other = await crypto.subtle.importKey('raw', theirs, 'X25519', false, []);
   const agreed = new Uint8Array(await crypto.subtle.deriveBits({ name: 'X25519', public: other }, secretKey, 256));
-  const prk = await extract(KEM, NOTHING, 'eae_prk', agreed);
-  const shared = await expand(KEM, prk, 'shared_secret', join(encapsulated, recipient), 32);
-  const pskId = await extract(SUITE, NOTHING, 'psk_id_hash', NOTHING);
-  const context = join(Uint8Array.of(0), pskId, await extract(SUITE, NOTHING, 'info_hash', info));
-  const secret = await extract(SUITE, shared, 'secret', NOTHING);
-  const nonce = await expand(SUITE, secret, 'base_nonce', context, 12);
-  return chacha20poly1305(await expand(SUITE, secret, 'key', context, 32), nonce);
+  const expandAgreed = await extract(KEM, NO_SALT, 'eae_prk', agreed);
+  const shared = await expandAgreed('shared_secret', join(encapsulated, recipient), 32);
+  pskIdHash ??= await hashOf('psk_id_hash', NOTHING);
+  const context = join(Uint8Array.of(0), pskIdHash, await hashOf('info_hash', info));
+  const expand = await extract(SUITE, shared, 'secret', NOTHING);
+  return chacha20poly1305(await expand('key', context, 32), await expand('base_nonce', context, 12));
 }
 
 export async function openSeal(me, sealed, info) {

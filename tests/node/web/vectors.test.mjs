@@ -130,7 +130,7 @@ test('a receipt above the last block of a reopened epoch is dropped', async () =
 
 test('records open that Python sealed, and changed ones do not', () => {
   for (const { why, key, blob, commitment, content } of samples.blobs) {
-    const open = (bytes) => openBlob(unhex(key), bytes, unhex(commitment));
+    const open = (bytes) => openBlob(unhex(key), bytes, unhex(commitment)).content;
     assert.ok(same(open(unhex(blob)), unhex(content)), why);
     assert.throws(() => open(unhex(blob).slice(0, -1)), { code: 'record.changed' }, why);
     const changed = unhex(blob);

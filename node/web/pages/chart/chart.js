@@ -111,6 +111,8 @@ export class Chart {
   #drawPlain;
   /** @type {unknown} A screen reader repeats an alert that is made again, so typing must not do that. */
   #troubles = omitted;
+  /** @type {ReturnType<typeof setTimeout> | undefined} */
+  #nextDrawing;
 
   /**
    * @param {RecordFile} file
@@ -123,13 +125,24 @@ export class Chart {
     document.defaultView?.addEventListener('beforeprint', stampPrintout);
     this.#lists = recordSections(file);
     this.place.classList.add(isPlain ? 'plain' : 'dense');
-    const current = () => new Contents(file, new Date(nowS() * 1000).toISOString(), isPlain);
-    this.#contents = current();
+    this.#contents = this.#presentContents();
     file.onChange = () => {
-      this.#contents = current();
-      this.#troubles = troublesOf(this.#contents);
-      this.#update({});
+      // To sum up a long chart takes a tenth of a second. So the last read of an opening and its end are drawn together.
+      if (this.#state.isOpening) this.#nextDrawing ||= setTimeout(() => this.#drawChanges());
+      else this.#drawChanges();
     };
+    this.#update({});
+  }
+
+  #presentContents() {
+    return new Contents(this.#file, new Date(nowS() * 1000).toISOString(), Boolean(this.#drawPlain));
+  }
+
+  #drawChanges() {
+    clearTimeout(this.#nextDrawing);
+    this.#nextDrawing = undefined;
+    this.#contents = this.#presentContents();
+    this.#troubles = troublesOf(this.#contents);
     this.#update({});
   }
 
@@ -174,13 +187,13 @@ export class Chart {
       // Each hospital discloses its allergies by themselves, so they wait for nothing else.
       const readingFirst = allEnded([true, false].map((wanted) => this.#read(first.filter((each) => isAllergy(each) === wanted))));
       // A consent that counts reads must leave them to the first screen. With an own key, the node does not tell of one.
-      const mustWait = !here.me.isByLogin || file.firstOverview.counts_reads;
-      const readingRest = patient === here.me.did ? this.#readOwnRest(first, readingFirst)
-        : mustWait ? readingFirst.then(() => this.#readRest(first, true)) : this.#readRest(first, false);
+      const mustWait = here.me.isByLogin ? file.firstOverview.counts_reads : patient !== here.me.did;
+      const readingRest = mustWait ? readingFirst.then(() => this.#readRest(first, true)) : this.#readRest(first, false);
       await allEnded([readingFirst, readingRest]);
       const { records, overview } = await readingRest;
       // The first list may be some seconds old, unless reads may be counted. Used up reads would shorten the second one.
-      if (!mustWait && contentsOf(overview) !== contentsOf(file.firstOverview)) file.forget(goneFrom(first, records, overview.incomplete));
+      const mayBeOld = here.me.isByLogin && !mustWait;
+      if (mayBeOld && contentsOf(overview) !== contentsOf(file.firstOverview)) file.forget(goneFrom(first, records, overview.incomplete));
       this.#loaded = overview;
     });
   }
@@ -217,30 +230,16 @@ export class Chart {
   /**
    * List the summary, and read what the first screen lacks. Return that list, and its overview.
    * @param {ListedRecord[]} first
-   * @param {boolean} inOrder whether the urgent records must be read before the others
+   * @param {boolean} inOrder whether the urgent records must be read before the others, and not only requested first
    */
   async #readRest(first, inOrder) {
     /** @type {ListedRecord[]} */
     const records = await this.#file.list('summary');
     const { overview } = this.#file;
     const rest = without(records, first);
-    const urgent = inOrder ? rest.filter(isUrgent) : [];
-    await this.#read(urgent);
-    await this.#read(without(rest, urgent));
-    return { records, overview };
-  }
-
-  /**
-   * The same for a patient's own chart. Nothing counts her reads, so the urgent records are only requested first.
-   * @param {ListedRecord[]} first
-   * @param {Promise<void>} readingFirst
-   */
-  async #readOwnRest(first, readingFirst) {
-    /** @type {ListedRecord[]} */
-    const records = await this.#file.list('summary');
-    const { overview } = this.#file;
-    await readingFirst;
-    await this.#read(without(records, first).sort((a, b) => Number(isUrgent(b)) - Number(isUrgent(a))));
+    const urgent = rest.filter(isUrgent);
+    const others = without(rest, urgent);
+    for (const some of inOrder ? [urgent, others] : [[...urgent, ...others]]) await this.#read(some);
     return { records, overview };
   }
 
