@@ -78,6 +78,7 @@ class Nine(Council, Glass):
 # --- Stops ------------------------------------------------------------------------------------------------------------
 
 STOP_BEN = StopSharing(BEN, None)
+INNER_DENIAL = provision("deny", provisions=(provision(),))
 NURSES = provision(roles=("south/nurse",), purposes=("TREAT",))
 SOUTH = provision(members=("south",), purposes=("TREAT",))
 GROUPED = provision("deny", purposes=("TREAT",), provisions=(provision(practitioners=(BEN,)),))
@@ -90,6 +91,7 @@ BUT_BEN = provision(members=("south",), purposes=("TREAT",), provisions=(provisi
         (TO_BEN, STOP_BEN, True),
         (GROUPED, STOP_BEN, True),
         (provision("deny", practitioners=(BEN,), purposes=("TREAT",), provisions=(provision(),)), STOP_BEN, True),
+        (provision("deny", practitioners=(BEN,), purposes=("TREAT",), provisions=(INNER_DENIAL,)), STOP_BEN, True),
         (SOUTH, StopSharing(None, "south"), True),
         (NURSES, StopSharing(None, "south"), True),
         (NURSES, StopSharing(None, "south/nurse"), True),
