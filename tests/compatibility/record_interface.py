@@ -43,7 +43,10 @@ def main() -> None:
     if wanted.answers:
         for lines in (EVERY_COMMAND, SLOW_COMMANDS):
             record = lines.with_suffix(".json")
-            save(record, renewed(load(record), answered_by(checkout, lines), load(UPGRADE_STEPS)))
+            answers = renewed(load(record), answered_by(checkout, lines), load(UPGRADE_STEPS))
+            for route in not_run():  # They are only asked in passing.
+                answers["routes"].pop(route, None)
+            save(record, answers)
 
 
 def shown_in_manual(declared: Json, checkout: Path) -> Json:
@@ -67,14 +70,12 @@ def declared_by(checkout: Path, codes: Iterable[str] = ()) -> Json:
 
 
 def answered_by(checkout: Path, lines: Path) -> Json:
-    """Type the lines twice, to tell which fields depend on chance. Routes that are only asked in passing stay out."""
+    """Type the lines twice, to tell which fields depend on chance."""
     runs = []
     for _ in range(2):
         with tempfile.TemporaryDirectory(prefix="caretrace-") as folder:
             runs.append(answered_fields(type_session(lines, checkout, Path(folder)), load(DECLARED)))
     answers: Json = joined(*runs)
-    for route in not_run():
-        answers["routes"].pop(route, None)
     return answers
 
 

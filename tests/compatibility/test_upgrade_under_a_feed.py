@@ -44,7 +44,7 @@ VIRAL_LOAD = "20447-9^HIV 1 RNA^LN"
 OPT_OUT = f"CON|1|001{'|' * 9}R"
 PHYSICIANS = {"north": "nora", "south": "sven", "east": "emma"}
 PROTOCOLS = {RELEASE_0_13: "8", RELEASE_0_14: "9"}
-"""Networks of the earlier releases begin with version 6."""
+"""The protocol version with which a release's network begins. For earlier releases it is 6."""
 
 
 @contextmanager
