@@ -107,7 +107,7 @@ export async function readRecords(me, network, records, purpose, emergency, each
   for (const some of groupsOf(records, CHECKED_MAX)) {
     // Many refusals would block permitted reads, so the ledger is asked only for what it permits.
     const checking = refusalsOf(me, some, purpose, emergency);
-    checking.catch(() => null); // It is awaited below, unless the status names an outage as the cause.
+    checking.catch(() => null); // Awaited below. If the status throws first, this must not be an unhandled rejection.
     const { protocol, in_outage: isInOutage } = await statusToSign(me, emergency);
     const refused = await checking;
     for (const [record, trouble] of refused) each(record, null, trouble);

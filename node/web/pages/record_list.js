@@ -27,7 +27,7 @@ const REDRAW_MS = 700; // While records arrive, those that are there are drawn s
 const FIRST_SCREEN_S = 10; // So long the list that came with the counts spares another.
 // For the records that somebody has opened: the last attempt to open each.
 const UNDER_WAY = new WeakMap();
-// For each place that shows progress: the opening that has begun there last.
+// For each place that shows progress: how many openings are under way.
 const IN_PROGRESS = new WeakMap();
 
 /** A record that was withdrawn as another patient's does not open, but the chart lacks nothing without it. */
@@ -140,12 +140,12 @@ export class RecordFile {
     };
     const opening = before.then(() => openRecords(this.here, records, this.purposeOf, told, onOpened));
     for (const { record } of records) underWay.set(record, opening);
-    IN_PROGRESS.set(told, opening);
-    const refused = await opening;
+    IN_PROGRESS.set(told, (IN_PROGRESS.get(told) ?? 0) + 1);
+    const refused = await opening.finally(() => IN_PROGRESS.set(told, IN_PROGRESS.get(told) - 1));
     for (const { record } of refused.filter(isMisfiled)) this.#misfiled.set(record.record, record.category);
     const failed = refused.filter((each) => !isMisfiled(each)).map((each) => withCause(this.overview, each));
     clearTimeout(redraw);
-    if (IN_PROGRESS.get(told) === opening) told.replaceChildren();
+    if (!IN_PROGRESS.get(told)) told.replaceChildren();
     for (const { record } of records) this.failed.delete(record);
     for (const { record, error } of failed) this.failed.set(record.record, error);
     this.onChange();

@@ -31,21 +31,24 @@ async function opened(...resources) {
   return page;
 }
 
-test('the progress of a long opening stays in sight when an earlier one has ended', async () => {
-  const me = { kind: 'staff', member: 'north' };
-  const file = new RecordFile({ me, hospitals: me, opened: new Map() }, 'did:key:pia', ([{ mayEnd }]) => mayEnd.promise, { kinds: [] });
-  const told = drawn([]);
-  const [allergy, result] = ['allergy', 'laboratory'].map((category) => ({ record: `r-${category}`, category, mayEnd: Promise.withResolvers() }));
-  const [first, rest] = [allergy, result].map((each) => file.open([each], told));
+for (const order of [[0, 1], [1, 0]]) {
+  test(`the progress of two openings stays in sight until both have ended, in the order ${order}`, async () => {
+    const me = { kind: 'staff', member: 'north' };
+    const file = new RecordFile({ me, hospitals: me, opened: new Map() }, 'did:key:pia', ([{ mayEnd }]) => mayEnd.promise, { kinds: [] });
+    const told = drawn([]);
+    const records = ['allergy', 'laboratory'].map((category) => ({ record: `r-${category}`, category, mayEnd: Promise.withResolvers() }));
+    const openings = records.map((each) => file.open([each], told));
 
-  allergy.mayEnd.resolve([]);
-  await first;
-  assert.equal(told.all('progress').length, 1);
+    const bars = [];
+    for (const place of order) {
+      records[place].mayEnd.resolve([]);
+      await openings[place];
+      bars.push(told.all('progress').length);
+    }
 
-  result.mayEnd.resolve([]);
-  await rest;
-  assert.equal(told.all('progress').length, 0);
-});
+    assert.deepEqual(bars, [1, 0]);
+  });
+}
 
 test('a number keeps every digit before its decimal sign', () => {
   assert.deepEqual([1_234_567, 12_345_678_901, 5.123456789, 0.5, -7].map(number), ['1,234,567', '12,345,678,901', '5.12346', '0.5', '-7']);

@@ -127,7 +127,7 @@ export class Chart {
     this.place.classList.add(isPlain ? 'plain' : 'dense');
     this.#contents = this.#presentContents();
     file.onChange = () => {
-      // To sum up a long chart takes a tenth of a second. So the last read of an opening and its end are drawn together.
+      // Summarising a long chart is slow. During an opening, changes that follow each other at once are drawn together.
       if (this.#state.isOpening) this.#nextDrawing ||= setTimeout(() => this.#drawChanges());
       else this.#drawChanges();
     };
@@ -187,6 +187,7 @@ export class Chart {
       // Each hospital discloses its allergies by themselves, so they wait for nothing else.
       const readingFirst = allEnded([true, false].map((wanted) => this.#read(first.filter((each) => isAllergy(each) === wanted))));
       // A consent that counts reads must leave them to the first screen. With an own key, the node does not tell of one.
+      // Nothing counts a patient's reads in her own chart.
       const mustWait = here.me.isByLogin ? file.firstOverview.counts_reads : patient !== here.me.did;
       const readingRest = mustWait ? readingFirst.then(() => this.#readRest(first, true)) : this.#readRest(first, false);
       await allEnded([readingFirst, readingRest]);
