@@ -83,11 +83,10 @@ static PyObject *root(PyObject *Py_UNUSED(module), PyObject *leaves) {
     return new_hash(hash);
 }
 
-/* ---- Reading the tables of the state (schema/declaring.py) ---- */
+/* ---- Reading the tables of the state (protocol/declaring.py) ---- */
 
 static PyObject *get_name; /* "get" */
 
-/* Returns the bytes of one part of a key. */
 static PyObject *raw_number(PyObject *part) {
     unsigned long long number = PyLong_AsUnsignedLongLong(part);
     if (number == ULLONG_MAX && PyErr_Occurred()) return NULL;
@@ -96,6 +95,7 @@ static PyObject *raw_number(PyObject *part) {
     return PyBytes_FromStringAndSize(raw, 8);
 }
 
+/* Returns the bytes of one part of a key. */
 static PyObject *raw_part(PyObject *part) {
     if (PyBytes_Check(part)) return Py_NewRef(part);
     if (PyUnicode_Check(part)) return PyUnicode_AsUTF8String(part);
@@ -104,18 +104,25 @@ static PyObject *raw_part(PyObject *part) {
     return PyErr_Format(PyExc_TypeError, "a part of a key cannot be of the type %s", Py_TYPE(part)->tp_name);
 }
 
-enum { PARTS_MAX = 8 };
+static char *append(char *end, PyObject *bytes) {
+    memcpy(end, PyBytes_AS_STRING(bytes), PyBytes_GET_SIZE(bytes));
+    return end + PyBytes_GET_SIZE(bytes);
+}
+
+enum { PARTS_MAX = 8 }; /* As in declaring.py. */
 
 static PyObject *key_of(PyObject *word, PyObject *const *parts, Py_ssize_t count) {
     if (!count) return Py_NewRef(word);
     if (count > PARTS_MAX) return refuse("a key has too many parts");
-    PyObject *raw[1 + PARTS_MAX] = {word};
+    PyObject *raw[PARTS_MAX];
     Py_ssize_t made = 0, size = PyBytes_GET_SIZE(word);
-    while (made < count && (raw[1 + made] = raw_part(parts[made]))) size += PyBytes_GET_SIZE(raw[++made]);
+    for (; made < count && (raw[made] = raw_part(parts[made])); made++) size += PyBytes_GET_SIZE(raw[made]);
     PyObject *key = made == count ? PyBytes_FromStringAndSize(NULL, size) : NULL;
-    for (Py_ssize_t at = 0, filled = 0; key && at <= count; filled += PyBytes_GET_SIZE(raw[at++]))
-        memcpy(PyBytes_AS_STRING(key) + filled, PyBytes_AS_STRING(raw[at]), PyBytes_GET_SIZE(raw[at]));
-    while (made) Py_DECREF(raw[made--]);
+    if (key) {
+        char *end = append(PyBytes_AS_STRING(key), word);
+        for (Py_ssize_t at = 0; at < count; at++) end = append(end, raw[at]);
+    }
+    for (Py_ssize_t at = 0; at < made; at++) Py_DECREF(raw[at]);
     return key;
 }
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from hashlib import sha256
 
 # The beginning of the SHA-256 of compiled.c. A build from any other source is not used.
-COMPILED_SOURCE = "7fe80d28fff6c85a"
+COMPILED_SOURCE = "1ed25f10df164b8e"
 try:
     from caretrace.merkle import compiled
 except ImportError:

@@ -109,6 +109,8 @@ Writes = dict[bytes, bytes | None]
 KEPT_MAX = 4096
 KEPT_BYTES_MAX = 384
 
+PARTS_MAX = 8
+
 
 class StateReader(Protocol):
     """Read access to the state, for the rules."""
@@ -164,6 +166,7 @@ class Key[*Parts]:
         longer: Key[*tuple[Any, ...]] = Key("")
         longer.text = self.text + part
         longer.word = self.word
+        assert longer.text.count("<") <= PARTS_MAX, "the compiled code builds no longer key"
         return longer
 
     def __call__(self, *parts: *Parts) -> bytes:

@@ -170,6 +170,7 @@ def decode_transaction(envelope: bytes, leaf: bytes = b"", *, unknown: Method | 
     )
 
 
+# The first fields of ``Envelope`` and ``Body``, in their order.
 class _SignedPart(msgspec.Struct, array_like=True, gc=False):
     body: memoryview
 

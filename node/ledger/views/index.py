@@ -108,6 +108,7 @@ _decode_position = Decoder(_Position).decode
 # Stored blocks are known to be canonical, so these decoders skip that check.
 _decode_outcome = Decoder(Outcome).decode
 # The index reads each consent once. The table's cache would keep it, and drop those that requests need.
+# So a delegate's grant has the period that was signed, which no key depends on.
 _decode_consent = Decoder(ConsentEntry).decode
 
 

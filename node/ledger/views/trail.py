@@ -351,7 +351,7 @@ class _Act(NamedTuple):
 
 
 class _Step(NamedTuple):
-    """An outcome in the trail of an access: its first event unless it is a refusal, its transaction, and its time."""
+    """An outcome in the trail of an access. ``event`` is its first one, or None for a refusal."""
 
     event: Event | None
     transaction: str

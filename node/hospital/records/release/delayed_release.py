@@ -72,6 +72,7 @@ class DelayedReleases:
 
     async def delay(self, reader: bytes, record: bytes) -> int | None:
         """Return until when (milliseconds since 1970) a reader has to wait for a record; None if not at all."""
+        # For most records the ledger tells, and no thread is needed.
         if not isinstance(PEOPLE.get(self._context.state, reader), Patient) or not self._find_unreleased(record):
             return None
         (until_ms,) = await self.until([record])
@@ -84,7 +85,7 @@ class DelayedReleases:
         return await in_thread(lambda: [self._until_ms(record, key_of) for record in records], reads_only=True)
 
     def _find_unreleased(self, record: bytes) -> RecordEntry | None:
-        """Return a record's entry if it may wait, as far as the ledger tells. Most do not, which spares a thread."""
+        """Return a record's entry if it may wait, as far as the ledger tells."""
         state = self._context.state
         entry = RECORDS.get(state, record)
         if entry is None or not entry.tags:

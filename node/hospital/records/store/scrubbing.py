@@ -181,8 +181,8 @@ class VaultScrubber(Worker[bytes]):
         await in_thread(self._data_keys.store.set_metadata, _CURSOR, cursor)
 
     def _own_records(self, transactions: Iterable[Transaction]) -> Iterator[bytes]:
-        member = self._context.member
-        own = [each for each in transactions if each.body.payer == member and each.method.name.startswith("record.")]
+        registrations = (each for each in transactions if isinstance(each.arguments, REGISTERING_CALLS))
+        own = [each for each in registrations if each.body.payer == self._context.member]
         for transaction in own[-NEWEST:]:
             yield from registered_records(transaction)
 
