@@ -353,17 +353,20 @@ class IngestExecutor:
         if groups:
             with deferred_fsync():  # They are durable once the records are.
                 await self._link(plan, ids)
-        for group in groups:
-            count = len(group.planned)
-            part = left[:count]
-            left = left[count:]
-            stated = abouts[:count]
-            abouts = abouts[count:]
-            steps = [step for _, step in part]
-            contents = [replace_references_with_records(step.delivery.content, plan.links(step, ids)) for step in steps]
-            keep = partial(self._keep_all, plan, steps, ids, *(each.record for each in group.planned))
-            deposited = await self._uploads.upload_group(group, stated, contents, keep)
-            made |= {place: each for (place, _), each in zip(part, deposited, strict=True)}
+        async with self._uploads.submitting_together():
+            for group in groups:
+                count = len(group.planned)
+                part = left[:count]
+                left = left[count:]
+                stated = abouts[:count]
+                abouts = abouts[count:]
+                steps = [step for _, step in part]
+                contents = [
+                    replace_references_with_records(step.delivery.content, plan.links(step, ids)) for step in steps
+                ]
+                keep = partial(self._keep_all, plan, steps, ids, *(each.record for each in group.planned))
+                deposited = await self._uploads.upload_group(group, stated, contents, keep)
+                made |= {place: each for (place, _), each in zip(part, deposited, strict=True)}
         return made
 
     def _keep_all(self, plan: IngestPlan, steps: Sequence[IngestStep], ids: Ids, *versions: bytes) -> None:

@@ -324,6 +324,9 @@ class UploadService:
             UploadError: the node rejects one of the transactions.
         """
         task = trio.lowlevel.current_task()
+        if task in self._held_back:  # The outer context submits them.
+            yield
+            return
         self._held_back[task] = []
         try:
             yield
