@@ -25,7 +25,6 @@ from caretrace.answers.problem import Problem
 from caretrace.keys.did import DidError, parse_did
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.ids import IdKind
-from caretrace.protocol.record import REGISTERED_MAX
 from caretrace.protocol.refusals import REFUSALS
 from node.formats.fhir.elements import operation_outcome
 from node.hospital.records.store.record_identity import Pairing
@@ -257,6 +256,7 @@ async def read_body[T](request: Request, body_type: type[T]) -> T:
 # It belongs to ``record_ingest``, but the gateway cannot import that without loading a node's components.
 
 STATED_BYTES_MAX = 16 << 20
+UPLOADS_MAX = 500
 
 _Labels = Annotated[tuple[str, ...], msgspec.Meta(max_length=64)]
 
@@ -298,7 +298,7 @@ class RecordUpload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     links: dict[str, str] = {}
 
 
-RecordUploads = Annotated[list[RecordUpload], msgspec.Meta(min_length=1, max_length=REGISTERED_MAX)]
+RecordUploads = Annotated[list[RecordUpload], msgspec.Meta(min_length=1, max_length=UPLOADS_MAX)]
 
 
 # --- Responses --------------------------------------------------------------------------------------------------------

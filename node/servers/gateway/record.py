@@ -13,17 +13,16 @@ A FHIR transaction takes these steps. A batch takes them for each entry by itsel
 1. Each Binary and Medication (a *part*) is inserted into the resources that refer to it (its *wholes*).
 2. People and places are not stored as records. Patients are resolved to DIDs, because Patient/17 is another person at
    another hospital. References to the others keep a name and an identifier.
-3. The records are sorted so that each follows those that it refers to, and cut into *groups*: one patient, at most 50
-   records, and a limited size. One group is one request to the node.
-4. If there are several groups, the node first sees the deduplication keys of all entries of a patient. It returns a
-   *pairing* for each, so that the cut does not change its decisions. Then the groups get a dry run, so that a refusal
-   comes before anything is stored. Only a resource that exceeds a group's size limit gets no dry run.
+3. The records are sorted so that each follows those that it refers to, and cut into *groups*: one patient, and a
+   limited size. One group is one request to the node, and its new records share a block.
+4. If there are several groups or more than 50 records, the node first sees the deduplication keys of all entries of a
+   patient. It returns a *pairing* for each, so that it decides as in an import. Several groups then get a dry run, so
+   that a refusal comes before anything is stored. Only a resource that exceeds a group's size limit gets no dry run.
 5. The groups are uploaded in order. A reference within a group is ``urn:caretrace:entry:N``, which the node replaces. A
    reference to an earlier group already names the record.
 
-Example: a transaction has a Patient, a DiagnosticReport and its 60 Observations. The first group has 50 Observations,
-and the second the other 10 and the report. If the second upload fails, the first stays, and the client sends the whole
-Bundle again.
+Example: a transaction has 60 Observations of one patient, and then 10 of another. These are two groups. If the second
+upload fails, the first stays, and the client sends the whole Bundle again.
 """
 
 import re
@@ -77,6 +76,7 @@ from node.servers.api.responses import (
     MSGPACK,
     OCTETS,
     STATED_BYTES_MAX,
+    UPLOADS_MAX,
     ProblemError,
     RecordUpload,
     hint_for_code,
@@ -683,7 +683,7 @@ async def _store_entries(request: FhirRequest, sent: Mapping[int, object], label
     drafts = await _drafts(request, records, references, patients, labels)
     references |= typed
     groups = list(_groups(request, order, drafts))
-    if len(groups) > 1:
+    if len(groups) > 1 or len(records) > REGISTERED_MAX:
         drafts |= await _paired(request, records, drafts, references)
     await _check_groups(request, groups, drafts, dict(references))
     made = dict[int, UploadResult]()
@@ -778,12 +778,14 @@ def _groups(
     request: FhirRequest, order: Sequence[ParsedBundleEntry], drafts: Mapping[int, PreparedResource]
 ) -> Iterator[list[ParsedBundleEntry]]:
     """Split entries into groups that the node accepts in one request: one patient, limited number and size."""
+    # With this header, each ambiguous entry repeats the dry run of its group. So the groups must be short.
+    length_max = REGISTERED_MAX if _parse_new_header(request.headers.get(NEW, "")) else UPLOADS_MAX
     group = list[ParsedBundleEntry]()
     size_bytes = 0
     for entry in order:
         draft = drafts[entry.position]
         its_bytes = _size_bytes(draft)
-        is_full = len(group) == REGISTERED_MAX or size_bytes + its_bytes > _bytes_max(request)
+        is_full = len(group) == length_max or size_bytes + its_bytes > _bytes_max(request)
         if group and (is_full or drafts[group[0].position].patient != draft.patient):
             yield group
             group = []

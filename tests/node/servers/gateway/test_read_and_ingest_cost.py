@@ -662,6 +662,18 @@ async def test_a_transaction_of_results_is_written_in_one_transaction_of_the_sto
     assert [*RecordProvenance(nodes["north"].data_keys).deliveries(records)] == records
 
 
+async def test_a_transaction_of_200_results_is_uploaded_once_and_takes_one_block(north, chain, counts) -> None:
+    patient = await north.create_patient("N-1")
+    height = chain.kept.head.height
+    counts.clear()
+
+    names = await file(north, patient, range(200))
+
+    assert len({*names}) == 200
+    assert blocks_after(chain, height) == [["record.register/3"] * 4]
+    assert counts["POST /v1/records"] == 1
+
+
 async def test_a_post_takes_one_request_to_the_node_once_its_patient_was_looked_up(north, counts) -> None:
     patient = await north.create_patient("N-1")
     counts.clear()

@@ -209,9 +209,11 @@ async def test_a_transaction_creates_and_updates_and_names_what_it_replaced(nort
     assert [each["reference"] for each in (await search(south, "Observation"))[2]["hasMember"]] == names[1:]
 
 
+@pytest.mark.parametrize("group_length", [1, 2], ids=["in several requests to the node", "in one"])
 async def test_a_question_about_a_late_entry_stops_a_long_transaction_before_its_first(
-    north: Hospital, south: Hospital, monkeypatch: pytest.MonkeyPatch
+    north: Hospital, south: Hospital, monkeypatch: pytest.MonkeyPatch, group_length: int
 ) -> None:
+    monkeypatch.setattr(record_module, "UPLOADS_MAX", group_length)
     monkeypatch.setattr(record_module, "REGISTERED_MAX", 1)
     await send(north, "POST", "", result(1, AT_EIGHT, **ORDER))
     await send(north, "PUT", "/K3", result(3, "2025-12-03", id="K3"))

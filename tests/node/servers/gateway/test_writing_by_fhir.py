@@ -26,6 +26,7 @@ from tests.support.fhir_gateways import (
     gateway_of,
     observation,
 )
+from tests.support.fixtures.read_and_ingest_cost_fixtures import blocks_after
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.patience import PATIENCE_S
 from tests.support.provisions import provision
@@ -333,7 +334,7 @@ def locations(answer: Any) -> list[str]:
     return [each["response"]["location"] for each in answer["entry"]]
 
 
-async def test_more_than_fifty_records_take_another_transaction_and_references_still_lead_to_them(
+async def test_more_than_fifty_records_take_another_transaction_of_the_same_block_and_references_still_lead_to_them(
     north: Hospital, south: Hospital, chain: LiveChain
 ) -> None:
     patient = await north.create_patient("N-1")
@@ -346,11 +347,11 @@ async def test_more_than_fifty_records_take_another_transaction_and_references_s
     height = chain.kept.head.header.height
 
     made = await north.ask(LABORATORY, "POST", "", json=transaction(panel, *results))
-    added = chain.kept.head.header.height - height
+    added = blocks_after(chain, height)
     chain.grant(PIA, provision(members=("south",), purposes=("TREAT",)))
     read = await south.ask("ito", "GET", f"/{locations(made)[0]}")
 
-    assert added == 2
+    assert added == [["record.register/3"] * 2]
     assert [each["reference"] for each in read["hasMember"]] == locations(made)[1:]
 
 
