@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+from benchmarks.costs.comparison import COMPARISONS, compare_costs
 from benchmarks.figures.steps import ROOT, MeasureCase, Program, Step
 from benchmarks.figures.tables import (
     GROWTH,
@@ -112,11 +113,19 @@ def parse_options() -> argparse.Namespace:
         choices=[case for table in TABLES for case in table.cases],
         help="measure only these, and change no page: %(choices)s",
     )
+    choice.add_argument(
+        "--cost",
+        nargs="*",
+        metavar="LOAD",
+        choices=[comparison.name for comparison in COMPARISONS],
+        help="print the processor time of these loads, or of all, and change no page: %(choices)s",
+    )
+    parser.add_argument("--turns", type=int, help="turns of each load of --cost (2 to 10)")
     parser.add_argument(
         "--beside",
         type=Path,
         metavar="CHECKOUT",
-        help=f"compare with this checkout, by turns: each --case, or else {', '.join(COMPARED_CASES)}",
+        help=f"compare with this checkout, by turns: each --case or --cost, or else {', '.join(COMPARED_CASES)}",
     )
     parser.add_argument("--runs", type=int, default=3, help="runs of each case but peak, growth and other networks (3)")
     parser.add_argument("--minutes", type=float, default=30, help="stop after this time, with the results so far (30)")
@@ -136,27 +145,42 @@ def choose_tables(options: argparse.Namespace) -> list[Table]:
     return [PILOT, GROWTH] if options.pilot else [TRANSACTIONS, RECORDS]
 
 
-@interrupting_on_termination()
-def main() -> None:
-    options = parse_options()
+def measure_costs(options: argparse.Namespace) -> None:
+    chosen = [each for each in COMPARISONS if each.name in options.cost or not options.cost]
+    checkouts = [ROOT, options.beside.resolve()] if options.beside else [ROOT]
+    compare_costs(chosen, [Program(checkout, ()) for checkout in checkouts], options.turns)
+
+
+def measure_tables(options: argparse.Namespace) -> None:
     tables = choose_tables(options)
     own = Program(ROOT, options.case or [case for table in tables for case in table.cases])
     other = options.beside and Program(options.beside.resolve(), options.case or COMPARED_CASES)
     hardware = describe_hardware()
     measurement = Measurement(own, other, options.runs)
-    time_limit = threading.Timer(60 * options.minutes, stop_for_lack_of_time)
     RUNS_FILE.parent.mkdir(exist_ok=True)
     try:
-        time_limit.start()
         for table in tables:
             measurement.measure_table(table, hardware, None if options.case else ROOT)
     finally:
-        time_limit.cancel()
         print(f"{hardware}\nAll metrics are in {RUNS_FILE}.")
     if any(own.list_values("peak", "violations")):
         sys.exit(f"measure: the network has violated a rule under load; see the rules in {RUNS_FILE}")
     if measurement.has_failed:
         sys.exit("measure: a run has failed, or a figure is missing; see above")
+
+
+@interrupting_on_termination()
+def main() -> None:
+    options = parse_options()
+    time_limit = threading.Timer(60 * options.minutes, stop_for_lack_of_time)
+    try:
+        time_limit.start()
+        if options.cost is None:
+            measure_tables(options)
+        else:
+            measure_costs(options)
+    finally:
+        time_limit.cancel()
 
 
 if __name__ == "__main__":

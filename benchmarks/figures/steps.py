@@ -173,12 +173,12 @@ RECORD_STEPS = (Step(running_gateways, ("bulk", "read", "distant", "unpaged", "s
 
 
 @contextmanager
-def running_pilot(program: Program) -> Iterator[MeasureCase]:
+def running_ward(program: Program, *, is_relayed: bool) -> Iterator[Ward]:
     """Create the pilot and run its EHR with this tree, so that each program gets the same."""
     protocol = program.read_protocol_version()
     with tempfile.TemporaryDirectory(prefix="caretrace-") as folder:
         cluster = create_network(
-            Path(folder), 4, None, protocol=protocol, is_relayed=True, has_gateways=True, is_pilot=True
+            Path(folder), 4, None, protocol=protocol, is_relayed=is_relayed, has_gateways=True, is_pilot=True
         )
         configure_pilot(cluster, has_patients=False, has_journals=True)
         if program.checkout != ROOT:
@@ -190,9 +190,15 @@ def running_pilot(program: Program) -> Iterator[MeasureCase]:
             await_hospital_systems(only_the_ehr)
             program.run_command("testnet", "up", "--dir", folder)
             complete_pilot(cluster, lambda _: None)
-            yield partial(run_pilot_case, ward=Ward(cluster), options=PILOT_OPTIONS, run_command=program.run_command)
+            yield Ward(cluster)
         finally:
             stop_network(cluster)
+
+
+@contextmanager
+def running_pilot(program: Program) -> Iterator[MeasureCase]:
+    with running_ward(program, is_relayed=True) as ward:
+        yield partial(run_pilot_case, ward=ward, options=PILOT_OPTIONS, run_command=program.run_command)
 
 
 def remove_unknown_settings(file: Path, program: Program) -> None:

@@ -55,6 +55,14 @@ def adt_message(person: Person, visit: Visit, event: str, sent: datetime) -> str
     return _message(visit, "EHR", f"ADT^{event}^{_ADT_STRUCTURES[event]}", sent, segments)
 
 
+def merge_message(survivor: Person, duplicate: Person, visit: Visit, sent: datetime) -> str:
+    """Return the ADT message by which the visit's hospital merges two of its MRNs."""
+    merged = f"MRG|{duplicate.mrns[visit.hospital]}^^^{visit.hospital.authority}^MR"
+    return _message(
+        visit, "EHR", "ADT^A40^ADT_A39", sent, [f"EVN|A40|{_timestamp(sent)}", _pid(survivor, visit), merged]
+    )
+
+
 def result_message(person: Person, visit: Visit, *reports: Report) -> str:
     """Return an ORU message with reports of one department."""
     sent = max(report.issued for report in reports)

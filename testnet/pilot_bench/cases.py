@@ -3,20 +3,17 @@
 import statistics
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
-from itertools import cycle
 from typing import Any, NamedTuple
 
 from caretrace.client.errors import CareTraceError
 from testnet.chart_page import ChartPageClient
-from testnet.cluster import ClusterNode
 from testnet.gateway_bench import INDEX_SAVED_S
 from testnet.histories.codes import CHEMISTRY
 from testnet.histories.hl7 import result_message
 from testnet.histories.model import Panel
-from testnet.machine import cpu_seconds, memory_mib
+from testnet.machine import memory_mib
 from testnet.pilot.feeds import MllpSender
 from testnet.pilot.network import await_backlogs
 from testnet.pilot_bench.matched import MatchedCharts
@@ -28,16 +25,13 @@ from testnet.relay import distant_hospitals
 PILOT_CASES = ("peak", "feed", "matched", "waiting", "growth")
 """``peak`` and ``growth`` need a new network, because they measure its memory."""
 
-_FED_PATIENTS = 12
-_FED_MESSAGES = 60
+FED_CHARTS = 200
 _SHORT_CHART_DIVISOR = 40
 _PANELS_PER_LONG_MESSAGE = 50
 _REPEATS = 5
 _IDLE_REPEATS = 3
 _USUAL_BACKLOG_S = 1.0
 _RESOLUTION_MS = 1.0
-_LULL_S = 0.1
-_LULL_CORES = 0.1
 _COST = "{WAY_s} s; {WAY_trips} round trips; {WAY_blocks} blocks; {WAY_cpu_ms} ms of processor time"
 
 Metrics = dict[str, Any]
@@ -51,6 +45,7 @@ class PilotOptions(NamedTuple):
     results: int
     has_single_messages: bool = True
     """Whether ``feed`` also compares the cost of new results and of their final versions."""
+    fed_charts: int = FED_CHARTS
 
 
 def run_pilot_case(case: str, ward: Ward, options: PilotOptions, run_command: RunCommand) -> Metrics:
@@ -64,7 +59,7 @@ def run_pilot_case(case: str, ward: Ward, options: PilotOptions, run_command: Ru
     with closing(MllpSender(ward.north.mllp)) as sender:
         feed = _SerialFeed(ward, sender)
         if case == "feed":
-            return feed.measure_rate(has_single_messages=options.has_single_messages)
+            return feed.measure_rate(options.fed_charts, has_single_messages=options.has_single_messages)
         return feed.measure_growth(options.results, run_command)
 
 
@@ -75,15 +70,13 @@ class _SerialFeed:
         self._ward = ward
         self._sender = sender
 
-    def measure_rate(self, *, has_single_messages: bool) -> Metrics:
-        """Send without a pause. Then compare the cost of single messages: new results, and their final versions."""
+    def measure_rate(self, charts: int, *, has_single_messages: bool) -> Metrics:
+        """Send one message for each chart without a pause. Then compare single ones: new results, and final ones."""
         ward = self._ward
-        patients = [ward.new_patient() for _ in range(_FED_PATIENTS)]
-        with ThreadPoolExecutor() as pool:
-            list(pool.map(ward.admit_at_both, patients))
+        patients = ward.fill_beds(charts)
         physician = ward.new_physician(patients[0])
         await_backlogs(ward.cluster)
-        burst = list(zip(cycle(patients), (ward.new_panel() for _ in range(_FED_MESSAGES))))
+        burst = [(patient, ward.new_panel()) for patient in patients]
         singly_fed = patients[:_REPEATS] if has_single_messages else []
         preliminary = [(patient, ward.new_panel("preliminary")) for patient in singly_fed]
         final = [(patient, ward.final_version(panel)) for patient, panel in preliminary]
@@ -91,7 +84,7 @@ class _SerialFeed:
             cpu_before_s = self._ward.cpu_seconds()
             began = time.monotonic()
             waits_s = [self._send(*each) for each in burst]
-            _await_lull(ward.north)
+            ward.await_lull()
             await_backlogs(ward.cluster)
             took_s = time.monotonic() - began
             metrics = {
@@ -101,7 +94,8 @@ class _SerialFeed:
             }
             if has_single_messages:
                 metrics |= self._compare_versions(preliminary, final)
-        for patient in patients:
+        for patient in (each for each in patients if each.identifier):
+            ward.await_allergy(patient, physician)
             sent = facts_of(*(panel for each, panel in burst + final if each is patient))
             found = [each.fact for each in ward.final_search(patient, physician, RESULTS).delivered]
             if sorted(found) != sorted(sent):
@@ -182,15 +176,6 @@ class _SerialFeed:
             await_backlogs(self._ward.cluster)
             used_s.append(self._ward.cpu_seconds() - before_s)
         return statistics.median(used_s) * 1000
-
-
-def _await_lull(node: ClusterNode) -> None:
-    """Watch a busy node from outside: asking it for its backlog would slow it by an eighth."""
-    while True:
-        before_s = cpu_seconds(node)
-        time.sleep(_LULL_S)
-        if cpu_seconds(node) - before_s < _LULL_S * _LULL_CORES:
-            return
 
 
 def _time_first_screen(page: ChartPageClient, patient: Inpatient) -> float:

@@ -4,7 +4,7 @@ A result's value is ten times its serial plus its version, so a search's matches
 """
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import closing
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
@@ -38,7 +38,8 @@ from testnet.histories.model import (
     Visit,
 )
 from testnet.machine import cpu_seconds_by_process
-from testnet.pilot.feeds import await_chart, send_history
+from testnet.pilot.feeds import MllpSender, await_chart, send_history
+from testnet.pilot.network import await_backlogs
 from testnet.pilot_bench.history_check import ChartHistory, Delivery, Fact, Search, Trail, Write, is_temporary_failure
 
 ALLERGIES = "AllergyIntolerance"
@@ -56,6 +57,9 @@ _TOKEN_USED_S = 200
 _TIMEOUT_S = 120.0
 _RETRY_S = 1.0
 _FINAL_RETRIES = 30
+_BEDS_PER_CHECK = 50
+_LULL_S = 0.15
+_LULL_CORES = 0.1
 
 
 @dataclass(kw_only=True)
@@ -137,6 +141,14 @@ class Ward:
         """Return the processor time that all nodes and gateways have used."""
         return sum(cpu_seconds_by_process(self.cluster).values())
 
+    def await_lull(self) -> None:
+        """Watch a busy network from outside: asking a node for its backlog would slow it by an eighth."""
+        while True:
+            before_s = self.cpu_seconds()
+            time.sleep(_LULL_S)
+            if self.cpu_seconds() - before_s < _LULL_S * _LULL_CORES:
+                return
+
     # --- Invented data ---
 
     def next_time(self) -> datetime:
@@ -186,18 +198,35 @@ class Ward:
         send_history(self.cluster, History(patient.person, (replace(patient.stay, hospital=SOUTH),)))
         patient.identifier = f"{SOUTH.mrn_system}|{patient.person.mrns[SOUTH]}"
 
-    def admit_with_key(self, patient: Inpatient) -> None:
-        """Register and admit a patient whom South may not read yet."""
+    def fill_beds(self, beds: int) -> list[Inpatient]:
+        """Admit new patients at North. South treats every fiftieth too, so that her results can be checked."""
+        patients = [self.new_patient() for _ in range(beds)]
+        for patient in patients[::_BEDS_PER_CHECK]:
+            self.admit_at_both(patient)
+        self.send_all(self.adt(each, "A01") for each in patients if not each.identifier)
+        await_backlogs(self.cluster)
+        return patients
+
+    def register(self, patient: Inpatient) -> None:
+        """Give a patient a key, and an empty chart at North."""
         with self.client(patient, self.north) as client:
             patient.did = client.wallet.create_key("patient", passphrase=None)
             client.people.register()
-        self.link_mrn(patient, NORTH)
-        self._admit(patient)
+        patient.id = self.link_mrn(patient, NORTH)
         patient.identifier = f"{URI_SYSTEM}|{patient.did}"
+
+    def admit_with_key(self, patient: Inpatient) -> None:
+        """Register and admit a patient whom South may not read yet."""
+        self.register(patient)
+        self._admit(patient)
 
     def admit_with_consent(self, patient: Inpatient) -> None:
         """Register and admit a patient who lets South read."""
         self.admit_with_key(patient)
+        self.let_south_read(patient)
+
+    def let_south_read(self, patient: Inpatient) -> None:
+        """Give the consent of a patient with a key."""
         with self.client(patient, self.north) as client:
             patient.consent = client.consents.grant(to=SOUTH.name, purposes="TREAT").id
 
@@ -226,6 +255,12 @@ class Ward:
         return Client(node.home, self.cluster.folder / f"wallet-{patient.mrn}", signer="patient", timeout_s=_TIMEOUT_S)
 
     # --- The hospitals' systems ---
+
+    def send_all(self, messages: Iterable[str]) -> None:
+        """Send HL7 v2 messages to North, each when the one before is acknowledged."""
+        with closing(MllpSender(self.north.mllp)) as sender:
+            for message in messages:
+                sender.send(message)
 
     def gateway(self, hospital: Hospital) -> FhirClient:
         """Return a new connection of a hospital's service client."""

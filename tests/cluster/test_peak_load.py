@@ -37,7 +37,9 @@ def test_under_peak_load_with_a_killed_custodian_nothing_is_lost_doubled_omitted
 
 @pytest.mark.long
 def test_a_serial_feed_is_measured_with_all_its_results(tmp_path):
-    assert measure(tmp_path, "feed", PilotOptions(seconds=0, victim=None, results=0))["per_second"] > 0
+    options = PilotOptions(seconds=0, victim=None, results=0, fed_charts=6)
+
+    assert measure(tmp_path, "feed", options)["per_second"] > 0
 
 
 @pytest.mark.long
