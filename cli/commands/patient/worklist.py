@@ -41,8 +41,9 @@ _QUESTIONS = {
     "her: --done allows sharing. To stop all sharing: --same, or caretrace patient object",
     "flag": "The EHR restricts this patient with a flag that CareTrace does not know. --done keeps her protected. "
     "--end allows sharing, until the EHR sends the flag again.",
-    "scan": "The patient hides a topic, so other hospitals' treatments do not get these unreadable files. Have each "
-    "checked. If one is not about her topic: caretrace record amend RECORD --not-about CODE",
+    "scan": "The patient hides a topic. Whoever may not see it does not get these unreadable files either, even "
+    "with a consent or in your own hospital. Have each checked. If one is not about her topic: "
+    "caretrace record amend RECORD --not-about CODE",
     "unknown_choice": "CareTrace does not know what this consent form means. Read it in the EHR: --done stores an "
     "opt-out, and --end allows sharing.",
     "stale_opt_out": "This opt-out still stops all sharing, but the EHR no longer shows it, or has limited it. "

@@ -97,7 +97,7 @@ export default {
   'worklist.kind.merged_protection': 'Der Schutz dieser zusammengeführten Nummer sperrt die Akte. Sobald das KIS ihn für die aktuelle Nummer beendet hat, können Sie ihn hier beenden.',
   'worklist.kind.stale_opt_out': 'Dieser Widerspruch sperrt weiter jede Weitergabe, aber das KIS zeigt ihn nicht mehr oder hat ihn eingeschränkt. Fragen Sie die Person. Lehnt sie weiter ab, erfassen Sie das neu, bevor Sie diesen beenden.',
   'worklist.kind.unknown_choice': 'CareTrace weiß nicht, was dieses Formular bedeutet. Lesen Sie es im KIS, oder fragen Sie die Person. Ihre IT kann alle solchen Formulare auf einmal entscheiden.',
-  'worklist.kind.scan': 'Die Person verbirgt ein Thema, und CareTrace kann diese Dateien nicht lesen. Andere Krankenhäuser erhalten sie nur mit Einwilligung oder im Notfall. Lassen Sie sie ärztlich prüfen und von Ihrer IT kennzeichnen.',
+  'worklist.kind.scan': 'Die Person verbirgt ein Thema, und CareTrace kann diese Dateien nicht lesen. Wer dieses Thema nicht sehen darf, erhält auch sie nicht, selbst mit Einwilligung oder im eigenen Haus. Lassen Sie sie bald ärztlich prüfen und von Ihrer IT kennzeichnen oder freigeben.',
   'worklist.decision.done.unknown_choice': 'Es ist ein Widerspruch',
   'worklist.decision.end.unknown_choice': 'Es ist kein Widerspruch',
   'worklist.sure.end.unknown_choice': 'Ist {first} mit der Weitergabe einverstanden?',

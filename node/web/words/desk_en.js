@@ -97,7 +97,7 @@ export default {
   'worklist.kind.merged_protection': 'The protection of this merged MRN closes the chart. Once the EHR has ended it for the current MRN, you can end it here.',
   'worklist.kind.stale_opt_out': 'This opt-out still stops all sharing, but the EHR no longer shows it, or has limited it. Ask the patient. If she still refuses, record that again before you end this one.',
   'worklist.kind.unknown_choice': 'CareTrace does not know what this consent form means. Read it in the EHR, or ask the patient. Your operator can decide all such forms at once.',
-  'worklist.kind.scan': 'The patient hides a topic, and CareTrace cannot read these scans. Other hospitals get them only by consent or in an emergency. Have a clinician check them, and your operator label them.',
+  'worklist.kind.scan': 'The patient hides a topic, and CareTrace cannot read these scans. Whoever may not see that topic does not get them either, even with a consent or in your own hospital. Have a clinician check them soon, and your operator label or release them.',
   'worklist.decision.done.unknown_choice': 'It is an opt-out',
   'worklist.decision.end.unknown_choice': 'It is no opt-out',
   'worklist.sure.end.unknown_choice': 'Does {first} agree to sharing?',
