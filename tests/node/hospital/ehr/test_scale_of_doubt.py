@@ -337,6 +337,29 @@ async def test_after_an_emergency_a_treatment_learns_what_it_did_before(north, s
 
 
 @in_region
+async def test_a_match_that_the_desk_has_confirmed_in_an_emergency_ends_with_it(north, south, monkeypatch):
+    south.start(discovery_partners=("north",))
+    north.put_patient("101", "Ada Berg", national="X123")
+    north.put_fact("101", "Penicillin")
+    await state(north, "ARV|1|A|LOC")
+    await south.admit("901", "Ada Berg", national="X123")
+    await south.region.settle()
+    monkeypatch.setattr(south.node.ehr.index.discovery, "needs_desk", lambda _: True)
+
+    chain = north.region.chain
+    for _ in range(2):
+        await break_the_glass(south)
+        await south.decide("match", "same")
+        await south.region.settle()
+        await break_the_glass(south)
+        assert "Penicillin" in await south.see("901")
+        chain.time_ms += 5 * 3_600_000
+        monkeypatch.setattr(north.region.provider, "now_s", lambda: chain.time_s)
+        assert [each for each in await south.see("901") if each != "source.copying"] == []
+        assert await south.tasks() == []
+
+
+@in_region
 async def test_in_doubt_the_allergy_of_an_admission_arrives_without_its_diagnosis(north, south):
     north.start(source=EhrSettings(mllp="127.0.0.1:1", mllp_store=("ADT",)))
     south.start(discovery_partners=("north",))
