@@ -119,7 +119,8 @@ class BackupSetManifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
         "caretrace.backup-set/6",
         "caretrace.backup-set/7",
         "caretrace.backup-set/8",
-    ] = "caretrace.backup-set/8"
+        "caretrace.backup-set/9",
+    ] = "caretrace.backup-set/9"
     member: MemberName
     chain_id: _Digest
     sealed_bytes: _Size

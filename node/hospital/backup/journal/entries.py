@@ -22,7 +22,9 @@ from node.settings.config import Config
 from node.settings.home import Home
 from storage.journal import Change
 
-_HEADER = b"caretrace.journal/1\n"
+_HEADER = b"caretrace.journal/2\n"
+"""It rises with the store's version, so that no release replays rows that it would misread over an older backup."""
+_KNOWN_HEADERS = (b"caretrace.journal/1\n", _HEADER)
 _DIGEST_BYTES = 32
 
 
@@ -114,7 +116,7 @@ def decode_file(data: bytes) -> list[bytes]:
         JournalDamagedError: it is damaged, or of a later format.
     """
     digest, content = data[len(_HEADER) :][:_DIGEST_BYTES], data[len(_HEADER) + _DIGEST_BYTES :]
-    if not data.startswith(_HEADER):
+    if not data.startswith(_KNOWN_HEADERS):
         raise JournalDamagedError("is damaged, or of a newer release")
     try:
         if sha256(content).digest() == digest:

@@ -469,7 +469,8 @@ def test_a_restore_stops_at_a_bad_file_and_names_it(north: North, damage: object
     assert rows_in(home) & {"before-01", "after-01", "forged-01"} == {"before-01"}
 
 
-def test_a_file_that_follows_the_specification_is_replayed(north: North) -> None:
+@pytest.mark.parametrize("header", [b"caretrace.journal/1\n", b"caretrace.journal/2\n"])
+def test_a_file_that_follows_the_specification_is_replayed(north: North, header: bytes) -> None:
     with north.running():
         with SCHEMA.transaction(north.events) as file:
             file.execute("INSERT INTO keyed VALUES ('old', 1)")
@@ -492,7 +493,7 @@ def test_a_file_that_follows_the_specification_is_replayed(north: North) -> None
         tag = hmac.digest(load_chain(north.home).secret, b"entry %d\n%b" % (number, entry), "sha256")
         entries.append(pyrage.encrypt(tag + entry, [north.identity.to_public()]))
     listed = msgpack.encode(entries)
-    north.files()[0].with_name(f"{first:016}").write_bytes(b"caretrace.journal/1\n" + sha256(listed).digest() + listed)
+    north.files()[0].with_name(f"{first:016}").write_bytes(header + sha256(listed).digest() + listed)
 
     restored, home = north.restored()
 
