@@ -190,7 +190,9 @@ class EhrConnector:
         index = self.index
         progress = self.progress
         data_keys = ingest.fact_store.data_keys
-        self.messages = Hl7MessageStore(settings, ingest, index, self.pulls, progress, self.moved_visits)
+        self.messages = Hl7MessageStore(
+            settings, ingest, index, self.statements, self.pulls, progress, self.moved_visits
+        )
         handler = AdtHandler(context, config, index, self.statements, self.pulls, progress, self._want, self.messages)
         self.file_entrance = FileEntrance(context, index, self.statements, handler)
         self.stored_files = StoredFileWorker(context, ingest, self.file_entrance)

@@ -13,6 +13,8 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
+from node.hospital.people.identity_rules import is_late
+
 # The names of sources are stored. Each sender of ADT messages is a source too.
 FHIR_SERVER = "FHIR server"
 DELIVERIES = "gateway or import"
@@ -96,5 +98,4 @@ def _retracts(report: DeathReport, statement: DeathStatement) -> bool:
     if not report.death:
         # Only a FHIR server tells all that it knows each time.
         return report.source == statement.source == FHIR_SERVER
-    is_late = 0 < report.event_s < statement.event_s
-    return statement.source in (report.source, UNKNOWN_SOURCE) and not is_late
+    return statement.source in (report.source, UNKNOWN_SOURCE) and not is_late(report.event_s, statement.event_s)

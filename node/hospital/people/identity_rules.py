@@ -34,6 +34,11 @@ _NO_HOME = frozenset({"unknown", "unk", "homeless", "fixed", "nfa", "zz", "unbek
 _LAST_PLACEHOLDER_DAY = "1901-01-01"
 
 
+def is_late(time_s: int, newest_s: int) -> bool:
+    """Tell whether a sender's word is older than the newest known one. Without a time (0), it counts as current."""
+    return 0 < time_s < newest_s
+
+
 def _words_in(text: str) -> set[str]:
     return {*re.findall(r"[^\W\d_]+", text.casefold().replace(".", ""))}
 

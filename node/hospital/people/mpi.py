@@ -1,8 +1,8 @@
 """The master patient index (MPI) of one hospital, as a pure state machine (docs/dev/decisions/people.md).
 
-The ADT feed, the EHR's Patient resources and the registration desk supply events. ``apply_mpi_event`` returns the
-changed entries and the effects, which ``node.hospital.ehr.identity.patient_index`` carries out. Each effect is
-idempotent.
+Its events are the desk's decisions, and the *reports* of the ADT feed and the EHR that ``node.hospital.ehr.statements``
+lets count. ``apply_mpi_event`` returns the changed entries and the effects, which
+``node.hospital.ehr.identity.patient_index`` carries out. Each effect is idempotent.
 
 An *entry* is one MRN with its person, its chart if it has one, and its state. ``mpi_store`` loads and stores entries.
 
@@ -12,7 +12,7 @@ is *held*: the entry keeps its patient, and the hold collects what comes about t
 desk then confirms either of them, which *releases* the MRN. If only FHIR reads have shown the overlay, a read that fits
 again does too.
 
-Messages may come late. ``event_s`` is the sender's time, or 0 if unknown, and an older report overrules no newer one. A
+``event_s`` is the sender's time, or 0 if unknown. An entry stores the newest, and a hold that of its own person. A
 person's ``version`` is given name, family name and birth date. Her ``death`` is ``no`` if a source says she lives.
 
 Example: an A01 admits Bob under Ann's MRN. The MRN is held, and no treatment starts. If the desk finds that both are
@@ -34,6 +34,7 @@ from node.hospital.people.identity_rules import (
     compare,
     compare_traits,
     fill_missing_traits,
+    is_late,
 )
 
 NOBODY = Demographics()
@@ -142,10 +143,6 @@ class DemographicsReceived(Struct, frozen=True, kw_only=True):
     describes_another: bool = False
     deleted: frozenset[DeletablePart] = frozenset()
 
-    def is_older_than(self, time_s: int) -> bool:
-        """Tell whether it has arrived late. A report without an event time counts as current."""
-        return 0 < self.event_s < time_s
-
 
 class PatientAdmitted(Struct, frozen=True):
     """A patient has a visit. ``aliases`` are their further MRNs without a chart.
@@ -191,7 +188,8 @@ class MrnRelationReported(Struct, frozen=True):
     is_confirmed: bool = False
 
 
-IndexEvent = DemographicsReceived | PatientAdmitted | IdentityConfirmedAtDesk | MrnReviewChanged | MrnRelationReported
+Report = DemographicsReceived | MrnRelationReported
+IndexEvent = Report | PatientAdmitted | IdentityConfirmedAtDesk | MrnReviewChanged
 
 # --- Effects ----------------------------------------------------------------------------------------------------------
 
@@ -287,7 +285,7 @@ def apply_mpi_event(entries: Mapping[str, MpiEntry], event: IndexEvent) -> MpiTr
 def _report_patient(entry: MpiEntry, event: DemographicsReceived) -> MpiTransition:
     state = entry.state
     real = event.real
-    if not entry.may_store or event.person == NOBODY or event.is_older_than(state.updated_s):
+    if not entry.may_store or event.person == NOBODY:
         return MpiTransition()
     is_overlay = _is_overlay(entry, event)
     if is_overlay and entry.chart and event.on_file != "known":
@@ -327,21 +325,7 @@ def _with_sign_of_life(entry: MpiEntry, event: DemographicsReceived) -> MpiEntry
     return entry
 
 
-def is_last_word_on_death(entry: MpiEntry, event: IndexEvent) -> bool:
-    """Tell whether a message that changes no demographics, because it is late or its MRN is held, decides a death."""
-    state = entry.state
-    if not (isinstance(event, DemographicsReceived) and entry.may_store and _is_about_own_patient(entry, event)):
-        return False
-    stated_s = (each.event_s for each in state.deaths if each.source == event.source)
-    newest_s = max([state.alive_s.get(event.source, 0), *stated_s])
-    if not event.is_older_than(state.updated_s):
-        return state.hold is not None and not event.is_older_than(newest_s)
-    if entry.person.death == "no" and not state.alive_s:
-        return False  # Nobody knows who has said so, or when.
-    return event.person.has_died and event.event_s > newest_s
-
-
-def _is_about_own_patient(entry: MpiEntry, event: DemographicsReceived) -> bool:
+def is_about_own_patient(entry: MpiEntry, event: DemographicsReceived) -> bool:
     """Tell whether a message fits the entry's patient. During a hold it must name her, and not fit the held person."""
     if hold := entry.state.hold:
         is_named = compare_traits(entry.person, event.real).get("given name")
@@ -400,7 +384,7 @@ def _hold_mrn(entry: MpiEntry, event: DemographicsReceived) -> MpiTransition:
     hold = replace(before, is_read=before.is_read and event.is_read)
     if not _is_alike(event.person, before.person):
         hold = replace(hold, person=event.person, correction=None, updated_s=event.event_s, death_reports=())
-    elif event.is_older_than(before.updated_s):
+    elif is_late(event.event_s, before.updated_s):
         hold = replace(hold, person=_with_versions_of(before.person, event.real))
     else:
         person = _with_versions_of(event.person, before.person)
@@ -411,8 +395,8 @@ def _hold_mrn(entry: MpiEntry, event: DemographicsReceived) -> MpiTransition:
 def _with_death_report(hold: SuspectedOverlayHold, event: DemographicsReceived) -> SuspectedOverlayHold:
     """Keep what a message says of the held person's death. A FHIR server is read again after the hold."""
     reports = {each.source: each for each in hold.death_reports}
-    is_late = event.source in reports and event.is_older_than(reports[event.source].event_s)
-    if event.person.death and not (event.is_read or is_late):
+    newest_s = reports[event.source].event_s if event.source in reports else 0
+    if event.person.death and not (event.is_read or is_late(event.event_s, newest_s)):
         reports[event.source] = DeathReport(event.mrn, event.source, event.person.death, event.event_s)
     return replace(hold, death_reports=(*reports.values(),))
 
@@ -421,11 +405,11 @@ def _update_hold(entry: MpiEntry, event: DemographicsReceived) -> MpiTransition:
     hold = entry.state.hold
     if hold is None:
         return MpiTransition()
-    if _is_about_own_patient(entry, event):
+    if is_about_own_patient(entry, event):
         # If the desk finds that both are one person, this sender's earlier word on the held one must not return.
         hold = _with_death_report(hold, event)
         entry = _with_sign_of_life(entry, event)
-    elif _updates_held_person(entry, event) and not event.is_older_than(hold.updated_s):
+    elif _updates_held_person(entry, event) and not is_late(event.event_s, hold.updated_s):
         if not hold.admission:
             return _hold_mrn(entry, event)
         correction = apply_demographics_update(hold.correction, event.real) if hold.correction else event.real
@@ -487,12 +471,11 @@ def _admit_patient(entry: MpiEntry, event: PatientAdmitted) -> MpiTransition:
 
 
 def _relate_mrns(survivor: MpiEntry, duplicate: MpiEntry, event: MrnRelationReported) -> MpiTransition:
-    pairs = (survivor, duplicate.mrn), (duplicate, survivor.mrn)
-    newest_s = max(entry.state.linked_s.get(other, 0) for entry, other in pairs)
-    if survivor.mrn == duplicate.mrn or 0 < event.event_s < newest_s:
+    if survivor.mrn == duplicate.mrn:
         return MpiTransition()
     survivor, duplicate = (
-        entry.changed(linked_s=entry.state.linked_s | {other: max(newest_s, event.event_s)}) for entry, other in pairs
+        entry.changed(linked_s=entry.state.linked_s | {other: max(entry.state.linked_s.get(other, 0), event.event_s)})
+        for entry, other in ((survivor, duplicate.mrn), (duplicate, survivor.mrn))
     )
     if event.how == "unlink":
         both = {survivor.mrn, duplicate.mrn}

@@ -188,5 +188,6 @@ class EhrPatientDirectory:
             is_merged = len(store.mrns_of(entry.chart) if entry.chart else ()) > 1 or len(mrns) > 1
             report = store.report_of(entry.mrn, patient)
             # After a merge, the Patient may differ from the stored person. That must not hold the MRN as an overlay.
-            self._effects += store.apply(replace(report, is_read=True, may_hold=not (is_merged and entry.person.name)))
+            report = replace(report, is_read=True, may_hold=not (is_merged and entry.person.name))
+            self._effects += self._statements.take_found_report(report)
         return not (entry.chart and store.is_held(entry.chart))

@@ -204,15 +204,12 @@ class BulkImporter:
         subject = await in_thread(self._statements.subject_of, chart, mrns)
         person = (await in_thread(store.report_of_delivery, chart, mrns, people[:1])).person
         stated = statements_about(replace(person, death=""), self._statements.updated_s(people[:1]))
-        # The feed's time says nothing of a death, which each source states for itself.
-        newest_s = (await in_thread(store.load, mrns[0])).state.updated_s
-        changes = await self._statements.take(source, subject, stated, newest_s)
-        stated = [Death(death)] if (death := demographics_of(people).death) else []
+        stated += [Death(death)] if (death := demographics_of(people).death) else []
         if successor := merge_survivor_of(people[0]):
             other = await self._patient(relative_reference_of(survivor) or successor, survivor)
             others = EhrPerson((other,) if other else (), UNKNOWN_SERVER).mrns(self._system)
             stated += (Merge(mrns[0], each) for each in others[:1])
-        return changes + await self._statements.take(source, subject, stated)
+        return await self._statements.take(source, subject, stated)
 
     async def _note_times(
         self, patient: str, chart: bytes | None, names: list[str], inventory: ExportedResourceList | None, time_ms: int

@@ -37,7 +37,6 @@ from node.hospital.ehr.statements.model import EHR, Merge
 from node.hospital.ehr.statements.service import StatementService, Subject
 from node.hospital.ehr.sync_problems import WHOLE_CHART, SyncProblem
 from node.hospital.member.threads import in_thread
-from node.hospital.people.deaths import FHIR_SERVER, DeathReport
 from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.ingest.planner import IngestError, IngestErrorKind
 
@@ -121,7 +120,8 @@ class PatientMergeReconciler:
         ((survivor, resource),) = current.items()
         if survivor in own:
             is_alone = len(own) == len(found.resources) == 1
-            await index.apply(replace(index.store.report_of(survivor, resource), is_read=True, may_hold=is_alone))
+            report = replace(index.store.report_of(survivor, resource), is_read=True, may_hold=is_alone)
+            await self._statements.take_report(report)
         if len(found.groups()) == 1 and (chart := await index.chart_of(survivor)):
             await self._report_merges(chart, survivor, found)
 
@@ -294,8 +294,7 @@ class PatientMergeReconciler:
 
     def _record_deaths(self, chart: bytes, person: EhrPerson) -> None:
         """Store what each Patient says of a death under its own MRN. This blocks."""
-        store = self._index.store
-        mrns = store.mrns_of(chart)
+        mrns = self._index.store.mrns_of(chart)
         # A date or "yes" states a death. Empty and "no" end this server's earlier statement. The replaced Patients come
         # first, so that the current one has the last word.
         stated = dict.fromkeys(mrns, "")
@@ -307,8 +306,7 @@ class PatientMergeReconciler:
                 stated = dict.fromkeys(mrns, "no")
             elif death and mrns:
                 stated[mrn if mrn in mrns else mrns[0]] = death
-        for mrn, death in stated.items():
-            store.record_death(DeathReport(mrn, FHIR_SERVER, death))
+        self._statements.take_found_deaths(stated)
 
     def _stranger(self, target: ChartSyncTarget, group: EhrPerson) -> SyncProblem:
         mrns = [each for each in group.mrns(self._system) if each in target.copies.numbers]

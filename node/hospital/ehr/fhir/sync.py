@@ -81,7 +81,7 @@ from node.hospital.ehr.sync_problems import FAILED, LOST_ORIGINAL, WHOLE_CHART, 
 from node.hospital.ehr.sync_triggers import ANY_TIME, RequiredFreshness, SyncTriggers, may_add_records, outdated_types
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
-from node.hospital.people.deaths import FHIR_SERVER, DeathReport, statements_in_force
+from node.hospital.people.deaths import FHIR_SERVER, statements_in_force
 from node.hospital.people.mpi_store import MpiStore
 from node.hospital.people.protections import FORGOTTEN
 from node.hospital.people.unclaimed import OBJECTED
@@ -230,8 +230,7 @@ class ChartSynchroniser:
         with suppress(EhrError, PatientIdentityError), trio.move_on_after(LABELS_S):
             found = await run_ehr_request(find_patient_candidates, self._ehr, stated)
             if found.ids and not any(demographics_of([each]).has_died for each in found.resources):
-                for each in stated:
-                    await in_thread(store.record_death, DeathReport(each, FHIR_SERVER, ""))
+                await in_thread(self._statements.take_found_deaths, dict.fromkeys(stated, ""))
 
     async def _store_labels(self, mrns: Sequence[str], person: EhrPerson) -> None:
         labels = self._statements.read_labels(person.resources, is_complete=True)

@@ -1,4 +1,4 @@
-"""Turns the EHR's HL7 v2 messages into events of the master patient index (IHE PAM, ITI-30 and ITI-31).
+"""Turns the EHR's HL7 v2 messages into reports for ``StatementService`` (IHE PAM, ITI-30 and ITI-31).
 
 ADT messages report admissions, discharges, transfers and changes of identity. But messages of all types pass here,
 because each may name a visit or announce news. A *notice* is a parsed message, and a *subject* is one of its patients
@@ -81,6 +81,7 @@ class AdtHandler:
         self._national_system = config.national_identifier_system
         self._registrar = index.store.registrar
         self._index = index
+        self._take = statements.take_report
         self._synchroniser = synchroniser
         self._progress = progress
         self._enqueue_sync = enqueue_sync
@@ -177,7 +178,7 @@ class AdtHandler:
         elif notice.event in (LINK, UNLINK):
             await (self._link if notice.event == LINK else self._unlink)(subject, subjects)
         elif notice.kind == "ADT":
-            await self._index.apply(subject.report)
+            await self._take(subject.report)
 
     async def _merge(self, subject: MessageSubject, how: Literal["merge", "renumber"]) -> None:
         index = self._index
@@ -191,8 +192,8 @@ class AdtHandler:
                     await self._registrar.recover(each, report.person, stores_name=not is_forgotten)
             before = await index.chart_of(old)
             survivor = await index.chart_of(mrn)
-            await index.apply(replace(report, may_hold=how == "merge" and before != survivor))
-            await index.apply(mpi.MrnRelationReported(mrn, old, how, report.event_s))
+            await self._take(replace(report, may_hold=how == "merge" and before != survivor))
+            await self._take(mpi.MrnRelationReported(mrn, old, how, report.event_s))
             if await in_thread(_awaits_review, index, [old, mrn]) and survivor:
                 detail = (
                     "the EHR has merged two patients who each have a chart here; see: caretrace patient worklist. To "
@@ -201,7 +202,7 @@ class AdtHandler:
                 )
                 problem = make_sync_problem(f"Merge/{old}", MERGED, detail, self._context.wall_ms(), [mrn])
                 await report_feed_problem(self._progress, problem)
-        await index.apply(replace(report, may_hold=False))
+        await self._take(replace(report, may_hold=False))
 
     async def _correct_identifier(self, subject: MessageSubject) -> None:
         """Replace the national identifier that MRG-1 names. All other traits must pass the overlay check."""
@@ -211,27 +212,24 @@ class AdtHandler:
         old = self.report_of(mrn, retired).person.national_id
         if old and old == entry.person.national_id and not entry.state.hold:
             await self._index.confirm_person(mrn, replace(entry.person, national_id=subject.report.person.national_id))
-        await self._index.apply(subject.report)
+        await self._take(subject.report)
 
     async def _link(self, subject: MessageSubject, subjects: Sequence[MessageSubject]) -> None:
-        await self._index.apply(subject.report)
-        await self._index.apply(
-            mpi.MrnRelationReported(subjects[0].mrns[0], subject.mrns[0], "link", subject.report.event_s)
-        )
+        await self._take(subject.report)
+        await self._take(mpi.MrnRelationReported(subjects[0].mrns[0], subject.mrns[0], "link", subject.report.event_s))
 
     async def _unlink(self, subject: MessageSubject, subjects: Sequence[MessageSubject]) -> None:
         """Separate a patient from those that follow in the message. One who loses the chart takes their visit along."""
-        index = self._index
         misfits = [mrn for each in subjects if await self._is_misfit(each) for mrn in each.mrns]
         others = [mrn for each in subjects[subjects.index(subject) + 1 :] for mrn in each.mrns]
         try:
             for one, other in product(subject.mrns, others):
-                await index.apply(mpi.MrnRelationReported(one, other, "unlink", subject.report.event_s, (*misfits,)))
+                await self._take(mpi.MrnRelationReported(one, other, "unlink", subject.report.event_s, (*misfits,)))
         except (IngestError, LabelKeyUnavailableError) as error:
             raise Hl7MessageError(
                 "source.failed", f"a record cannot be withdrawn: {error}", is_transient=True
             ) from None
-        await index.apply(replace(subject.report, may_hold=False))
+        await self._take(replace(subject.report, may_hold=False))
 
     async def _is_misfit(self, subject: MessageSubject) -> bool:
         if (chart := await self._index.chart_of(*subject.mrns)) is None:

@@ -54,6 +54,7 @@ from node.hospital.ehr.hl7.repeats import AdtStatements, RepeatedAdtFilter, stat
 from node.hospital.ehr.hl7.unusable import UnusableMessage, name_without_files
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.ehr.progress import SyncStateStore
+from node.hospital.ehr.statements.service import StatementService
 from node.hospital.ehr.sync_problems import make_sync_problem
 from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
@@ -148,6 +149,7 @@ class Hl7MessageStore:
         settings: EhrSettings,
         components: IngestComponents,
         index: MasterPatientIndex,
+        statements: StatementService,
         synchroniser: ChartSynchroniser,
         progress: SyncStateStore,
         moved_visits: MovedVisits,
@@ -156,6 +158,7 @@ class Hl7MessageStore:
         self._settings = settings
         self._components = components
         self._index = index
+        self._statements = statements
         self._synchroniser = synchroniser
         self._progress = progress
         self._moved_visits = moved_visits
@@ -412,7 +415,7 @@ class Hl7MessageStore:
         if await in_thread(self._must_have_no_chart, mrns):
             return None
         if (person := (await in_thread(store.load, report.mrn)).person) == mpi.NOBODY:
-            await self._index.apply(report)
+            await self._statements.take_report(report)
             person = report.person
         try:
             chart, _ = await store.registrar.register(mrns, person)

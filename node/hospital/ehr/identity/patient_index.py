@@ -99,8 +99,12 @@ class MasterPatientIndex:
         self._visits = visits
 
     async def apply(self, event: mpi.IndexEvent) -> None:
-        """Store an event, and carry out its effects."""
-        await self.run_effects(await in_thread(self.store.apply, event))
+        """Store an event, and carry out its effects. A sender's report goes to ``StatementService`` instead."""
+        await self.follow(event, await in_thread(self.store.apply, event))
+
+    async def follow(self, event: mpi.IndexEvent, effects: Sequence[mpi.IndexEffect]) -> None:
+        """Do all that is left after an event is stored."""
+        await self.run_effects(effects)
         if isinstance(event, mpi.MrnRelationReported):
             await in_thread(self.store.settle_deaths, [event.mrn, event.other])
         await self.on_change(event.mrn)

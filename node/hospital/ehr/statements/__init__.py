@@ -4,9 +4,8 @@ An *entrance* is the HL7 v2 feed, the EHR's FHIR server, a Bulk Data export, the
 ``service`` its *statements* and their *source*. ``rules`` decides what each statement does, and ``service`` applies
 that. So a refusal or a protection has the same effect by each entrance of the same standing.
 
-The feed and the EHR report names, addresses and deaths to the patient index directly, and the feed its merges too.
-These always count, unless they are late or about another person. Only ``node.hospital.people.mpi`` can tell that,
-because it orders the reports about each of two people who share an MRN.
+The feed and the EHR hand in a person's demographics whole, as a *report*. If it counts, the patient index
+(``node.hospital.people.mpi``) stores it, or holds the MRN if it is about another person.
 
 | module | job |
 |---|---|

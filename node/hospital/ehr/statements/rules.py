@@ -8,8 +8,8 @@ the chart stays closed and the desk asks the patient.
 |---|---|---|
 | opt-out, protection | counts | counts, unless it is over. If it may be, or is another organisation's, it pauses |
 | the end of one, or of a death | counts, unless it is late | counts if later than the file that it ends; else a task |
-| death | counts | counts if the patient has no live source; else a task |
-| merge | counts | a task |
+| death | counts, unless it is late | counts if the patient has no live source; else a task |
+| merge | counts, unless it is late | a task |
 | name, address, telephone | counts, unless it is late | fills a blank, or replaces a file's; another name is a task |
 
 What counts is stored under its source, and an end removes only what that source has stored (``protections``,
@@ -51,7 +51,8 @@ from node.hospital.ehr.statements.model import (
     Statement,
 )
 from node.hospital.people.deaths import FILES, DeathStatement, day_of_death
-from node.hospital.people.identity_rules import apply_demographics_update
+from node.hospital.people.identity_rules import apply_demographics_update, is_late
+from node.hospital.people.mpi import DemographicsReceived, MpiEntry
 from node.hospital.people.opt_out_rules import (
     IN_FILE,
     StoredChoice,
@@ -107,8 +108,7 @@ def decide(statement: Statement, source: Source, known: Known) -> Decision:
         return _OUTDATED
     if source.entrance != "file":
         # A late restriction counts all the same: the newer message may only have left it out.
-        is_late = 0 < source.time_s < known.newest_s
-        return _OUTDATED if is_late and not statement.restricts else APPLIED
+        return _OUTDATED if is_late(source.time_s, known.newest_s) and not statement.restricts else APPLIED
     if source.is_foreign and isinstance(statement, Protection) and not statement.restricts:
         return Decision("ignored", "it only says that another organisation does not protect the patient")
     decision = _decide_for_file(statement, known)
@@ -148,6 +148,25 @@ def _decide_for_file(statement: Statement, known: Known) -> Decision:
             return _details(statement, known)
         case _:
             assert_never(statement)
+
+
+# --- What a live source's statement must not be older than ------------------------------------------------------------
+
+
+def last_word_on_death_s(entry: MpiEntry, report: DemographicsReceived) -> int:
+    """Return ``newest_s`` for a message's word on a death. A newer message that is silent on it denies no death."""
+    state = entry.state
+    stated_s = (each.event_s for each in state.deaths if each.source == report.source)
+    own_s = max([state.alive_s.get(report.source, 0), *stated_s])
+    is_denied_by_unknown = entry.person.death == "no" and not state.alive_s
+    if report.person.has_died and not is_denied_by_unknown and own_s < state.updated_s:
+        return own_s + 1  # A late message from the very second of its sender's last word may be a resend.
+    return max(own_s, state.updated_s)
+
+
+def last_word_on_relation_s(one: MpiEntry, other: MpiEntry) -> int:
+    """Return ``newest_s`` for a merge, a renumbering, a link or an unlink of two MRNs."""
+    return max(one.state.linked_s.get(other.mrn, 0), other.state.linked_s.get(one.mrn, 0))
 
 
 # --- Choices about sharing --------------------------------------------------------------------------------------------
@@ -221,7 +240,7 @@ def _protection(statement: Protection, known: Known) -> Decision:
     if any(flags.values()):
         return KNOWN
     ended_s = _file_time_s(statement, known)
-    if 0 < statement.time_s < ended_s:
+    if is_late(statement.time_s, ended_s):
         return _OUTDATED
     is_last = statement.time_s > ended_s > 0 and all(each.startswith(BY_FILE) for each in flags)
     return _UNORDERED if (flags or ended_s) and not is_last else APPLIED
@@ -251,7 +270,7 @@ def _file_time_s(statement: Protection, known: Known) -> int:
 def _death(statement: Death, known: Known) -> Decision:
     if known.deaths and statement.death in ("yes", day_of_death(known.deaths)):
         return KNOWN
-    if 0 < statement.time_s < known.file_times.get("death", 0):
+    if is_late(statement.time_s, known.file_times.get("death", 0)):
         return _OUTDATED
     return Decision("task", "only the hospital's own systems report its deaths") if known.has_live_source else APPLIED
 
@@ -268,7 +287,7 @@ def _end(are_by_files: Sequence[bool], time_s: int, set_s: int) -> Decision:
     """Decide about the end of what is in force, given whether a file has set each, and when the last one has."""
     if not are_by_files:
         return KNOWN
-    if 0 < time_s < set_s:
+    if is_late(time_s, set_s):
         return _OUTDATED
     return APPLIED if all(are_by_files) and time_s > set_s > 0 else _NOT_BY_FILE
 
@@ -284,7 +303,7 @@ def _name(statement: Name, known: Known) -> Decision:
     if after == person:
         is_former = statement.person.family in person.former or statement.person.version in person.earlier
         return Decision("ignored", "it is a former name") if is_former else KNOWN
-    if 0 < statement.time_s < known.file_times.get("name", 0):
+    if is_late(statement.time_s, known.file_times.get("name", 0)):
         return _OUTDATED
     if not known.has_live_source or person.version == known.by_files.version or _only_adds(person, after):
         return APPLIED
@@ -303,7 +322,7 @@ def _only_adds(person: Demographics, after: Demographics) -> bool:
 def _details(statement: Details, known: Known) -> Decision:
     after = known.person.updated(statement.person)
     new = [part for part in DETAILS if getattr(after, part) != getattr(known.person, part)]
-    is_outdated = 0 < statement.time_s < known.file_times.get("details", 0)
+    is_outdated = is_late(statement.time_s, known.file_times.get("details", 0))
 
     def may_change(part: str) -> bool:
         present = getattr(known.person, part)

@@ -7,7 +7,7 @@ A *pause* is one task in ``partial_refusals`` with the source ``PAUSE``, however
 """
 
 import dataclasses
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, NamedTuple, assert_never
@@ -47,6 +47,8 @@ from node.hospital.ehr.statements.rules import (
     Known,
     decide,
     flags_of,
+    last_word_on_death_s,
+    last_word_on_relation_s,
     refusals_opposed_by,
     result_of_choice,
 )
@@ -56,7 +58,7 @@ from node.hospital.ehr.stays.statements import seconds_in_zone
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.people import mpi
-from node.hospital.people.deaths import DELIVERIES, FHIR_SERVER, FILES
+from node.hospital.people.deaths import DELIVERIES, FHIR_SERVER, FILES, DeathReport
 from node.hospital.people.opt_out_rules import IN_FILE, digest_of
 from node.hospital.people.partial_refusals import PAUSE, PartialRefusal
 from node.hospital.people.protections import BY_FILE, DELIVERED
@@ -128,19 +130,53 @@ class StatementService:
         return not subject.mrns and any(decide(each, FILE, nothing) == APPLIED for each in closing)
 
     async def take(
-        self, source: Source, subject: Subject, statements: Sequence[Statement], newest_s: int = 0
+        self, source: Source, subject: Subject, statements: Sequence[Statement], protected_s: int = 0
     ) -> list[PatientChange]:
         """Decide and apply statements. Return each that has changed something, is a task, or was not applied.
 
-        ``Known`` explains ``newest_s``.
+        ``protected_s`` is the time of the feed's newest restriction of the patient.
         """
         if source.entrance == "file":
             async with self._deciding:
                 decided = [(each, await self._take_from_file(source, subject, each)) for each in statements]
         else:
-            decided = await self._take_live(source, subject, statements, Known(newest_s=newest_s))
+            decided = await self._take_live(source, subject, statements, protected_s)
         changes = ((each.fact, effect, why) for each, (effect, why, _) in decided if effect != "known")
         return [PatientChange(*each) for each in dict.fromkeys(changes)]
+
+    async def take_report(self, report: mpi.Report) -> None:
+        """Decide and apply what the feed or the EHR says of the person under an MRN, or of two MRNs."""
+        await self._index.follow(report, await in_thread(self.take_found_report, report))
+
+    def take_found_report(self, report: mpi.Report) -> Sequence[mpi.IndexEffect]:
+        """Like ``take_report``, but return the effects. This blocks.
+
+        A report is not split into statements, because only all its traits show another person under the MRN.
+        """
+        store = self._store
+        is_read = isinstance(report, mpi.DemographicsReceived) and report.is_read
+        source = EHR if is_read else Source("feed", report.event_s)
+
+        def counts(statement: Statement, newest_s: int) -> bool:
+            return decide(statement, source, Known(newest_s=newest_s)) == APPLIED
+
+        with store.names.transaction(), store.cached_reads():
+            entry = store.load(report.mrn)
+            if isinstance(report, mpi.MrnRelationReported):
+                newest_s = last_word_on_relation_s(entry, store.load(report.other))
+                return store.apply(report) if counts(Merge(report.other, report.mrn), newest_s) else ()
+            is_current = counts(Name(report.person), entry.state.updated_s)
+            # A death may count although the name is late, or waits for the desk.
+            is_apart = report.person.death and (entry.state.hold or not is_current)
+            if is_apart and counts(Death(report.person.death), last_word_on_death_s(entry, report)):
+                store.apply_death_only(report)
+            return store.apply(report) if is_current else ()
+
+    def take_found_deaths(self, deaths: Mapping[str, str]) -> None:
+        """Like ``take``, for what the EHR's Patients say of a death, by MRN. Their silence ends one. This blocks."""
+        for mrn, death in deaths.items():
+            if decide(Death(death), EHR, Known()) == APPLIED:
+                self._store.record_death(DeathReport(mrn, FHIR_SERVER, death))
 
     def take_found_labels(self, mrns: Sequence[str], people: Sequence[dict[str, Any]]) -> None:
         """Like ``take``, for the Patients that a search has found in the EHR. This blocks, and tells no other member.
@@ -153,9 +189,14 @@ class StatementService:
         self._protections.set_flags(mrns, _flags_of(EHR, (each for each in counting if isinstance(each, Protection))))
 
     async def _take_live(
-        self, source: Source, subject: Subject, statements: Sequence[Statement], known: Known
+        self, source: Source, subject: Subject, statements: Sequence[Statement], protected_s: int
     ) -> list[tuple[Statement, Decision]]:
-        decided = [(each, decide(each, source, known)) for each in statements]
+        # The time of the feed's newest message says nothing of a death, which each source states for itself.
+        newest_s: dict[type[Statement], int] = {Protection: protected_s, SharingChoice: protected_s}
+        if source.time_s and any(isinstance(each, Name | Details) for each in statements):
+            entry = await in_thread(self._store.load, (*subject.named, *subject.mrns)[0])
+            newest_s[Name] = newest_s[Details] = entry.state.updated_s
+        decided = [(each, decide(each, source, Known(newest_s=newest_s.get(type(each), 0)))) for each in statements]
         counting = [each for each, decision in decided if decision == APPLIED]
         # One message may state several choices on one form, and these count together.
         choices = [each for each in counting if isinstance(each, SharingChoice)]

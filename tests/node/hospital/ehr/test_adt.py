@@ -147,6 +147,15 @@ async def test_a_merge_that_is_repeated_after_its_undoing_is_not_carried_out_unt
     assert (await send(town, merge), owner(town, "4800")) == ("AA", PIA.key)
 
 
+@pytest.mark.parametrize(("day", "merged_into"), [("20260301", None), ("20260303", PIA.key)])
+async def test_a_merge_that_arrives_after_its_unlink_counts_only_if_it_is_later(town, day, merged_into):
+    await send(town, message("ADT^A37", "EVN||20260302", f"PID|1||4711{OWN}", f"PID|2||4800{OWN}"))
+
+    await send(town, message("ADT^A40", f"EVN||{day}", f"PID|1||4800{OWN}", f"MRG|4711{OWN}"))
+
+    assert owner(town, "4800") == merged_into
+
+
 async def test_a_hospital_names_its_own_type_of_numbers(town):
     town.start(registers=True, mllp_number_types=("epi",))
 

@@ -174,6 +174,10 @@ async def test_only_its_own_source_takes_a_death_back_and_not_by_a_late_message(
         ("EHR", "|Y", "20260304", None),
         ("BILLING", "|N", "20260309", None),
         ("EHR", "|Y", "20260308", ""),
+        ("EHR", "|N", "20260310", None),
+        ("EHR", "|", "20260313", None),
+        ("EHR", "|Y", "20260310", None),
+        ("EHR", "|Y", "20260311", ""),
     ):
         if source == "FHIR":
             north.put_patient("1", "Tom Berg", **stated)

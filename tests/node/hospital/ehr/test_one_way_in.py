@@ -194,6 +194,8 @@ async def test_each_fact_by_each_kind_of_file_at_a_hospital_that_has_only_files(
 def test_the_tables_have_each_kind_of_statement_and_each_entrance():
     takers = {shown(path) for path in python_files("node") if "statements.take" in path.read_text()}
     assert {name.rpartition("node/")[2] for name in takers} == {
+        "hospital/ehr/hl7/adt.py",
+        "hospital/ehr/hl7/message_store.py",
         "hospital/ehr/hl7/visit_tracker.py",
         "hospital/ehr/fhir/sync.py",
         "hospital/ehr/fhir/merges.py",
