@@ -124,7 +124,8 @@ def test_the_first_import_asks_whether_the_person_in_the_file_is_the_patient(net
     command = ("record", "import", str(path), "--patient", "pia", "--node", "north")
 
     with terminal(*command, folder=network.folder, more=places) as opened:
-        opened.wait_for("The file is about Ives, born 1961-04-02, number k-100. Is this pia?")
+        opened.wait_for("no MRN of the patient yet. Is this pia?")
+        assert "The file is about Ives, born 1961-04-02, number k-100, but" in opened.seen
         opened.type("n\n")
         assert opened.end() == 1
 

@@ -145,8 +145,9 @@ class Entrances:
     def did(self, mrn: str) -> str:
         return encode_did(self.site.chart(mrn))
 
-    async def type(self, *command: str) -> Json:
-        return await trio.to_thread.run_sync(partial(self.commands.ask, *command, "--home", str(self.site.node.folder)))
+    async def type(self, *command: str, exit_code: int = 0) -> Json:
+        ask = partial(self.commands.ask, *command, "--home", str(self.site.node.folder), exit_code=exit_code)
+        return await trio.to_thread.run_sync(ask)
 
     async def tasks(self, mrn: str, *, of_chart: bool = False) -> list[Json]:
         """The desk's tasks about a patient."""

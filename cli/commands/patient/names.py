@@ -4,28 +4,12 @@
 ``system|value``, and ``|17`` is the id of ``Patient/17``. A *tombstone* says that a patient's name was removed. Other
 members keep it encrypted, so that a restored backup does not bring the name back.
 
-``verify_patient_identity`` keeps an import out of the wrong chart. The node compares the file's MRNs with the
-patient's, and answers with a *standing*:
-
-* "known": the hospital knows the patient by them. The import goes on.
-* "first": the patient has no MRN yet. A person at a terminal is asked. A script goes on, with a note that nobody has
-  confirmed it.
-* "unfamiliar": the patient has other MRNs. Somebody must confirm, at the terminal or with ``--confirm MRN``.
-
-A confirmation is also needed if the node finds another name or birth date. An MRN of another patient is refused, even
-with ``--confirm``. The file's MRNs are stored only after these checks, and never by a dry run.
-
 Example: A file with Pia's MRN 4711 was imported for Eve by mistake. Pia's next file is now refused for Pia. ``patient
 move-number 4711 --to pia --reason typo`` moves the MRN, with the records that came under it.
 """
 
 import sys
-from collections.abc import Sequence
-from dataclasses import dataclass
 from datetime import date
-from functools import partial
-from shlex import quote
-from typing import Any, NamedTuple
 
 import click
 import msgspec
@@ -33,17 +17,13 @@ import msgspec
 from caretrace.answers.access_log import ForgottenIds
 from caretrace.answers.patient_names import (
     ForgottenName,
-    NumberComparison,
 )
-from caretrace.answers.record import PatientChange
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json, convert_response
 from caretrace.client.lookup import call_operation, find_did, resolve_id_prefix
 from caretrace.client.session import Session
-from caretrace.keys.did import is_did
 from caretrace.operations.operation import OfPatient
 from caretrace.operations.patient_names import (
-    COMPARE_NUMBERS,
     FIND_PATIENTS,
     FORGET_NAME,
     LIST_PATIENTS,
@@ -64,17 +44,14 @@ from caretrace.operations.patient_names import (
 from caretrace.protocol.ids import IdKind
 from caretrace.text import printable
 from cli import prompts
-from cli.command import CliCommand, CommandResult, wants_json
+from cli.command import CliCommand, CommandResult
 from cli.layout import format_fields, format_mrn, format_table
 from cli.local_time import hospital_zone, local_time
 from cli.options import current_os_user_name, with_read_only_session
 from cli.progress import Progress
 from cli.summary import StatusMark, Summary, format_count
 from cli.times import CLINICAL_DATE
-from node.formats.fhir.elements import URI_SYSTEM
-from node.formats.fhir.mrn import Mrn
 from node.hospital.access_log.ingest import FORGET
-lazy from node.formats.fhir.patient_matching import preferred_mrn
 
 # --- Names ------------------------------------------------------------------------------------------------------------
 
@@ -328,130 +305,6 @@ def list_patient_searches(
 
 
 # --- MRNs -------------------------------------------------------------------------------------------------------------
-
-
-class PatientMatchResult(NamedTuple):
-    """The result of matching an input file to a patient: notes, whether it is unconfirmed, and the stored MRNs."""
-
-    notes: list[str]
-    is_unconfirmed: bool
-    numbers: Sequence[str] = ()
-    changes: Sequence[PatientChange] = ()
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class StatedPatientIdentity:
-    """The patient identity that an input file states.
-
-    ``person`` describes the patient to people, and ``numbers`` are the patient's MRNs: ``system|value``. ``traits``
-    are its Patient resources with only what a node stores. ``PeopleOfFile`` explains ``merges`` and ``message``.
-    """
-
-    person: str = ""
-    numbers: tuple[str, ...] = ()
-    traits: tuple[dict[str, Any], ...] = ()
-    merges: tuple[tuple[str, str], ...] = ()
-    message: str = ""
-
-
-def verify_patient_identity(
-    session: Session,
-    patient: str,
-    who: str,
-    bundle: StatedPatientIdentity,
-    confirm: str | None,
-    *,
-    keep: bool,
-    may_ask: bool = True,
-) -> PatientMatchResult:
-    """Check that the file is about the right patient, and store their MRNs.
-
-    Raises:
-        CareTraceError: it is about somebody else, or nobody has confirmed the patient.
-    """
-    # ``who`` is the patient as the user has typed it. Without ``keep``, as in a dry run, nothing is stored or asked.
-    if confirm and confirm not in {Mrn.parse(mrn).value for mrn in bundle.numbers}:
-        raise CareTraceError("patient.another", f"the file is about {bundle.person}, not about {confirm}")
-    is_confirmed = confirm is not None
-    compare = partial(_compare_mrns, session, patient, bundle)
-    mrns = [each for each in bundle.numbers if not is_did(Mrn.parse(each).value)]
-    if not mrns:
-        notes = [] if bundle.numbers else [f"the file has no MRN, so it was not compared with {who}: {bundle.person}"]
-        # The ledger knows whose DID it is, so this hospital need not remember that.
-        is_confirmed = is_confirmed or f"{URI_SYSTEM}|{patient}" in bundle.numbers
-        if bundle.numbers and keep and not is_confirmed:
-            is_confirmed = _confirm_patient(who, bundle, f"it does not have the DID of {who}", may_ask=may_ask)
-        changes = compare(mrns, keep=True).changes if keep and bundle.traits else ()
-        return PatientMatchResult(notes, not is_confirmed, changes=changes or ())
-    try:
-        standing = compare(mrns, is_confirmed=is_confirmed).standing
-    except CareTraceError as error:
-        if error.code == "patient.another":
-            command = f"caretrace patient move-number {quote(mrns[0])} --to {who} --reason TEXT --dry-run"
-            error.hint = f"check the file; if all earlier files with this MRN were about {who} too, run: {command}"
-            error.hint += "; if several people share the MRN, set patient_identifier_systems"
-        if error.code != "patient.unconfirmed":
-            error.message = f"{error.message}: it is about {bundle.person}, not about {who}"
-            raise
-        is_confirmed = _confirm_patient(who, bundle, error.message, may_ask=keep and may_ask)
-        standing = compare(mrns, is_confirmed=True).standing
-    if not keep:
-        return PatientMatchResult([], is_unconfirmed=standing != "known" and not is_confirmed)
-    notes = []
-    if standing != "known":
-        notes.append(f"the file is about {bundle.person}; this hospital now knows {who} by that")
-        warning = "" if standing == "first" else f"this hospital has other MRNs of {who}"
-        is_confirmed = is_confirmed or _confirm_patient(who, bundle, warning, may_ask=may_ask)
-        if not is_confirmed:
-            notes.append(
-                f"nobody has confirmed that this is {who}; add --confirm {_mrn_to_confirm(bundle)} to confirm it"
-            )
-    stored = compare(mrns, is_confirmed=is_confirmed, keep=True)
-    mrns, ignored = stored.numbers or mrns, stored.ignored
-    if ignored and all(each in ignored or each.startswith("|") for each in mrns):
-        notes.append(
-            f"no identifier in the file identifies a patient at this hospital: {printable(', '.join(ignored))}"
-        )
-    return PatientMatchResult(notes, standing != "known" and not is_confirmed, mrns, stored.changes or ())
-
-
-def _compare_mrns(
-    session: Session,
-    patient: str,
-    stated: StatedPatientIdentity,
-    mrns: Sequence[str],
-    *,
-    is_confirmed: bool = False,
-    keep: bool = False,
-) -> NumberComparison:
-    """Compare a file's MRNs with a patient's. Names go in the body, because URLs may be logged."""
-    flags = {"confirmed": "true" if is_confirmed else None, "keep": "true" if keep else None}
-    body = {"people": stated.traits, "same_person": is_confirmed, "by": current_os_user_name()}
-    body |= {name: value for name, value in (("merges", stated.merges), ("message", stated.message)) if value}
-    return session.node.post(
-        COMPARE_NUMBERS.path(), body, NumberComparison, patient=patient, number=list(mrns), **flags
-    )
-
-
-def _confirm_patient(who: str, bundle: StatedPatientIdentity, warning: str, *, may_ask: bool) -> bool:
-    """Ask at a terminal; return whether somebody has confirmed who the patient is.
-
-    Without a ``warning``, a script needs no confirmation. With one, it has to name the MRN.
-    """
-    # A program that reads the output would never see the question.
-    is_seen = may_ask and sys.stdin.isatty() and sys.stderr.isatty() and not wants_json()
-    but = f", but {warning}" if warning else ""
-    if is_seen and prompts.confirm(f"The file is about {bundle.person}{but}. Is this {who}?"):
-        return True
-    if not warning and not is_seen:
-        return False
-    reason = f"you did not confirm that this is {who}" if is_seen else warning
-    hint = f"if it is the same person, add --confirm {_mrn_to_confirm(bundle)}"
-    raise CareTraceError("patient.unconfirmed", f"the file is about {bundle.person}; {reason}", hint=hint)
-
-
-def _mrn_to_confirm(bundle: StatedPatientIdentity) -> str:
-    return Mrn.parse(preferred_mrn(bundle.numbers)).value
 
 
 @click.command(

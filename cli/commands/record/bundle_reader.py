@@ -35,8 +35,8 @@ from caretrace.client.errors import CareTraceError
 from caretrace.paths import exists, glob, is_dir, is_file
 from caretrace.protocol.record import TAGS_MAX
 from caretrace.text import EncodingError, decode_text, encoding_of, printable
-from cli.commands.patient.names import StatedPatientIdentity
 from cli.commands.record.encodings import in_stated_encoding
+from cli.commands.record.file_patient import StatedPatientIdentity
 from cli.layout import is_brief
 from cli.options import ENCODING_HINT
 from node.formats.analysis.bundles import (

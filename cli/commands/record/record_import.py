@@ -1,6 +1,6 @@
 """``caretrace record import``: classifies a patient's FHIR R4 resources, and ingests each as a record.
 
-``bundle_reader`` reads the file, and ``verify_patient_identity`` checks whose it is. The node then decides for each
+``bundle_reader`` reads the file, and ``file_patient`` tells the node whose it is. The node then decides for each
 entry whether the hospital has it already. Its ``answer`` is, for example, "different" for a new record, "same",
 "corrected" or "erased". "ask" is a *question*: the entry may be a version of an existing record. It is left out until
 the user gives ``--answer``, because a wrong guess would replace another result.
@@ -42,9 +42,9 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import REGISTERED_MAX
 from caretrace.text import printable
 from cli.command import CliCommand, CommandResult
-from cli.commands.patient.names import verify_patient_identity
 from cli.commands.record.bundle_reader import OTHER_FILES_HINT, ClassifiedResource, PatientBundle, read_patient_bundle
 from cli.commands.record.conversion import await_conversions, conversion_fields, conversion_notes
+from cli.commands.record.file_patient import send_patient
 from cli.commands.record.options import build_reingest_query, reingest_options
 from cli.layout import format_table, is_brief
 from cli.lookup import describe_chart
@@ -181,7 +181,7 @@ def import_bundle(
     sending = _Sending(
         query, dict(_parse_answer(session, each, len(bundle.resources) + len(bundle.withdrawn)) for each in answers)
     )
-    compared = verify_patient_identity(session, patient, who, bundle, confirm, keep=not dry_run, may_ask=not yes)
+    compared = send_patient(session, patient, who, bundle, confirm, keep=not dry_run, may_ask=not yes)
     query["number"] = compared.numbers
     notes = [*bundle.notes, *compared.notes]
     left_out = sorted({label for resource in bundle.resources for label in resource.left_out})

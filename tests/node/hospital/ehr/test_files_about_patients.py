@@ -262,6 +262,33 @@ async def test_an_import_asks_nothing_about_a_message_that_the_feed_would_take(n
         assert "NORTH|611" not in north.node.mrn_index.mrns_of(north.chart("611"))
 
 
+@pytest.mark.parametrize(("sender", "kept"), [("program", [1, 1]), ("script", [1, 0]), ("person", [0, 0])])
+@in_region
+async def test_a_first_and_an_unfamiliar_mrn_are_kept_unconfirmed_only_if_their_sender_vouches(north, sender, kept):
+    async with entrances_of(north) as way:
+        north.region.chain.register(ada := Actor("Ada Berg"), north.name)
+        await register(north, "101")
+        for did, mrn, is_kept in zip((encode_did(ada.key), way.did("101")), ("urn:a|7", "urn:a|8"), kept, strict=True):
+            query = {"patient": did, "number": mrn, "keep": True}
+            response = await way.operator.post("/v1/patient-numbers", params=query, json={"sender": sender})
+            assert response.json().get("code") == (None if is_kept else "patient.unconfirmed")
+            assert bool(north.node.mrn_index.owner(mrn)) == is_kept
+
+
+@in_region
+async def test_a_confirmed_file_matches_no_other_hospitals_did_with_the_chart_of_a_confirmed_mrn(north, south):
+    async with entrances_of(north) as way:
+        north.region.chain.register(ada := Actor("Ada Berg"), south.name)
+        await register(north, "101")
+        command = ("record", "import", str(way.file(way.message("101", Said()))), "--confirm", "101", "--patient")
+        await way.type(*command, way.did("101"))
+
+        refusal = await way.type(*command, encode_did(ada.key), exit_code=1)
+
+        assert refusal["error"]["code"] == "patient.another"
+        assert not north.node.ehr.index.person_of(north.chart("101")).same
+
+
 @in_region
 async def test_a_second_mrn_in_a_file_finds_her_although_the_file_changes_nothing_else(north):
     async with entrances_of(north) as way:
