@@ -237,6 +237,7 @@ class RecordConverter:
     def _mark_done(self, first: bytes) -> SourceConversionState | None:
         if row := self._table.find_original(first):
             row.is_done = True
+            row.is_repeated = False
             self._table.store_original(first, row)
         return row
 

@@ -43,6 +43,7 @@ from node.hospital.records.derivation.planning.visits import enter_visits, mark_
 from node.hospital.records.derivation.planning.workspace import PlanningWorkspace
 from node.hospital.records.ingest.request import EHR_SYSTEM
 from node.hospital.records.store.derivation_rules import resolve_fact_statements
+from node.hospital.records.store.derivation_table import SourceConversionState
 
 
 def plan_conversion(workspace: PlanningWorkspace) -> ConversionPlan | None:
@@ -57,17 +58,9 @@ def plan_conversion(workspace: PlanningWorkspace) -> ConversionPlan | None:
     is_original = bool(conversions if workspace.is_fhir_allergy else content)
     if not (is_original or row.version):
         return None
-    if row.version != workspace.newest:
-        row.independent = set()
-        row.beside_genetics = set()
     # The version whose conversion was completed before this one came; empty if there is none.
     last_done = row.version if row.is_done and row.version != workspace.newest else b""
-    row.version = workspace.newest
-    row.is_message = starts_like_hl7v2(content) if content else None
-    row.is_done = False
-    row.gaps = []
-    row.copied_gaps = set()
-    row.quoted = {}
+    _begin_row(row, workspace.newest, content)
     with workspace.components.fact_store.data_keys.store.cached_reads():
         for name in sorted(row.facts):
             workspace.open_history(name, "")
@@ -112,11 +105,26 @@ def plan_conversion(workspace: PlanningWorkspace) -> ConversionPlan | None:
         classify_undelivered(workspace, last_done)
         workspace.cache.are_facts_classified = True
     row.facts |= workspace.histories.keys()
+    row.is_repeated &= row.records.keys() >= {*workspace.plan.stated}
     with workspace.components.fact_store.data_keys.store.transaction():
         workspace.table.store_history(*workspace.histories.values())
         for first, each in workspace.rows.items():
             workspace.table.store_original(first, each)
     return workspace.plan
+
+
+def _begin_row(row: SourceConversionState, version: bytes, content: bytes) -> None:
+    """Clear what the conversion of a version finds anew."""
+    row.reopen()
+    if row.version != version:
+        row.is_repeated = False
+        row.independent = set()
+        row.beside_genetics = set()
+    row.version = version
+    row.is_message = starts_like_hl7v2(content) if content else None
+    row.gaps = []
+    row.copied_gaps = set()
+    row.quoted = {}
 
 
 def _name_all_facts(

@@ -142,7 +142,7 @@ class ConversionStatusReader:
         if kind in (fields.kind, DOCUMENT):
             return True
         row = self._find(record) if fields.kind in TYPES_OF_ORIGINALS else None
-        if row is None or not (row.is_done and row.version == record):
+        if row is None or not (row.has_all_records and row.version == record):
             return kind in fields.unsearched and not self._repeats_named_gap(record)
         return kind in self._unconverted_types(row, (kind,))
 
@@ -186,7 +186,7 @@ class ConversionStatusReader:
         unconverted = self._unconverted_types(row)
         if code == RAW_MESSAGE and not unconverted:
             return ConversionStatus(withheld=(original,))
-        if not row.is_done:
+        if not row.has_all_records:
             return ConversionStatus()
         is_outdated = bool(row.outdated) or self._is_superseded(row)
         return ConversionStatus((SourceDocumentStatus(original, unconverted, is_outdated),))

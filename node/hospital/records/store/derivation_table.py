@@ -78,6 +78,7 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
         version: the version that was converted last.
         is_message: it is HL7 v2. Release 0.8.0 did not store that.
         is_done: the ledger has decided about all its derived records.
+        is_repeated: it was done, and is converted again. Meanwhile each of its facts has a record.
         frees_allergies: all its labels are guessed, so they do not cover all its facts.
         facts: those that any version has stated, or that quote it.
         records: the record of each fact of this version, by its first id.
@@ -108,6 +109,17 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
     labels_of_facts: set[str] = set()
     retractions: set[Retraction] = set()
     is_fhir_allergy: bool = False
+    is_repeated: bool = False
+
+    def reopen(self) -> None:
+        """Mark it as not done."""
+        self.is_repeated |= self.is_done
+        self.is_done = False
+
+    @property
+    def has_all_records(self) -> bool:
+        """Whether ``records`` and ``gaps`` account for all its facts."""
+        return self.is_done or self.is_repeated
 
     @property
     def is_fully_derived(self) -> bool:

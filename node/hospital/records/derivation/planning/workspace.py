@@ -205,7 +205,7 @@ class PlanningWorkspace:
         """Have other originals converted after this one, unless they are erased."""
         for other in originals:
             if other not in self.versions and not self.components.fact_store.is_erased(other):
-                self.row_of(other).is_done = False
+                self.row_of(other).reopen()
                 self.plan.others.add(load_versions(self.state, other)[0])
 
     def convert_history_again(self, history: ClinicalFactHistory, *, has_changed: bool) -> None:
