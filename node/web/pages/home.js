@@ -45,21 +45,21 @@ export async function show(here) {
   // The emergencies and the people of the week must be shown also if one of the other parts fails.
   const failed = () => words('home.notLoaded');
   const noRequests = () => [task('requests', '#allowed', words('home.noRequests'))];
-  const [{ notices, week }, about, requests, forOthers, added, readers, news, rules] = await Promise.all([
+  const [{ notices, week }, about, requests, forOthers, added, readers, news, list] = await Promise.all([
     status.then(async (known) => weekSection(here, await loadWeek(here, known, accountOrChart))), get(me, `/v1/people/${patient}`),
     status.then(({ protocol }) => (access && protocol.version >= 2 ? requestLines(here, account).catch(noRequests) : [])),
     patient === me.did ? familyTasks(here).catch(() => [task('family-requests', '#acting', words('home.noFamily'))]) : [],
     account.then(({ charts }) => fetchAdded(here, charts)).catch(() => null), access && readerNames(here, access).catch(failed), status.then((known) => newsOf(here, known)),
-    access?.then((list) => list.rules, () => []) ?? [], // If the consents do not load, the row about who has access says so.
+    access?.catch(() => null), // If the consents do not load, the row about who has access says so.
     names.hasPatient(patient) || names.lookPatients([patient]).catch(() => null), // Without a name, the page has its title.
   ]);
-  const tasks = [...patient === me.did ? ownTasks(about, rules) : [], ...requests, ...forOthers];
+  const tasks = [...patient === me.did ? ownTasks(about, list?.rules ?? []) : [], ...requests, ...forOthers];
   return html`
     <div class="page-head"><h1>${patient === me.did ? names.patientName(patient) || me.name || words('home.title') : words('page.home')}</h1></div>
     <div class="home">
       ${news}${me.mayHaveLostPhone && patient === me.did ? lostPhone(here) : omitted}
       ${tasks.length ? html`<section id="tasks" class="tasks"><h2 class="heard">${words('home.tasks')}</h2><ul>${tasks}</ul></section>` : omitted}
-      ${notices}${added?.length ? newRecords(here, added) : omitted}
+      ${notices}${added?.length ? newRecords(here, added, list?.isComplete ? list.rules : null) : omitted}
       ${week}
       <div class="stack">
         ${patient === me.did ? (about.successions ?? []).map((/** @type {any} */ each) => successionCard(names, each)) : omitted}

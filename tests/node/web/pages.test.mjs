@@ -362,12 +362,28 @@ test('the first page names who has access, and what was added this week', async 
   assert.match((await home({})).wording, /No record was added.*You share with nobody/);
 });
 
-test('the first page does not ask for a result that waits for a clinician', async () => {
-  const { newRecords } = await load('pages/activity/new_records.js');
-  const here = { me: { did: PIA }, patient: PIA, verify: () => new Promise(() => {}) };
-  const isRead = (until) => 'naming' in newRecords(here, [{ record: 'r-1', category: 'laboratory', waits_until: until }]).dataset;
-  assert.deepEqual([null, '2026-05-04T10:00:00Z'].map(isRead), [true, false]);
-});
+const excluding = (what, status = 'active') => [{ kind: 'exclusion', status, provision: { ...PROVISION, ...what } }];
+for (const [what, about, rules, isNamed] of [
+  ['an ordinary result', {}, [], true],
+  ['a result that waits for a clinician', { waits_until: '2026-05-04T10:00:00Z' }, [], false],
+  ['a result about a sensitive topic', { tags: ['t-1'] }, [], false],
+  ['a genetic result', { categories: ['laboratory', 'genetics'] }, [], false],
+  ['a result that may repeat a hidden one', {}, excluding({ records: ['r-2'] }), false],
+  ['a result of a hidden kind', {}, excluding({ categories: ['laboratory'] }), false],
+  ['a result that may be of hidden days', {}, excluding({ days: { start: '2026-01-01' } }), false],
+  ['a result whose exclusions are unknown', {}, null, false],
+  ['a result that she no longer hides', {}, excluding({ records: ['r-1'] }, 'revoked'), true],
+  ['a result of a patient who blocks somebody', {}, excluding({ members: ['south'] }), true],
+]) {
+  test(`the first page ${isNamed ? 'reads the title' : 'gives only the kind'} of ${what}`, async () => {
+    const { newRecords } = await load('pages/activity/new_records.js');
+    const here = { me: { did: PIA }, patient: PIA, verify: () => new Promise(() => {}) };
+
+    const list = newRecords(here, [{ record: 'r-1', category: 'laboratory', ...about }], rules);
+
+    assert.equal('naming' in list.dataset, isNamed);
+  });
+}
 
 test('a study takes no place of a person on the first page', async () => {
   const look = (actor, day, more) => ({ count: 1, records: {}, newest: { ...LINE, origin: 'ledger', actor, actor_name: actor.slice(-2), time: `2026-05-0${day}T10:00:00Z`, ...more } });

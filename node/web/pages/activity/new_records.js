@@ -1,8 +1,10 @@
 // What hospitals have added this week, on Home: a row each for letters, results and scans. Other records mostly come with a letter.
+// Others may see a phone's first screen. So a sensitive record is named only by its kind, and so is each record while she
+// hides any: only a hospital knows which further records repeat a hidden one.
 import { get, nowS } from '../../js/node.js';
 import { words } from '../../words/words.js';
 import { WEEK_MS } from '../checked.js';
-import { shownKindsOf } from '../names.js';
+import { categoriesOf, isStanding, shownKindsOf } from '../names.js';
 import { iconBadge, linkRow, rowList } from '../rows.js';
 import { briefKinds } from './cards.js';
 import { newestFirst } from './visits.js';
@@ -22,8 +24,14 @@ const REST = { page: 'summary', icon: 'folder', opened: 0 };
 /** @param {Line} record */
 const groupOf = (record) => GROUPS.find(({ kind }) => shownKindsOf(record).includes(kind));
 
+/** @param {any} record */
+const isSensitive = (record) => record.tags?.length > 0 || categoriesOf(record).includes('genetics');
+
+/** @param {any} provision Whether it is about some records, and not only about people or purposes. */
+const selectsRecords = ({ records, categories, tags, days }) => [records, categories, tags].flat().length > 0 || Boolean(days.start || days.end);
+
 /** @param {{ opened: number, records: Line[] }} group A result that waits for a clinician would be refused at each visit. */
-const toOpen = ({ opened, records }) => records.filter(({ waits_until: until }) => !until).slice(0, opened);
+const toOpen = ({ opened, records }) => records.filter((record) => !record.waits_until && !isSensitive(record)).slice(0, opened);
 
 /**
  * The ledger says this, so no record is opened.
@@ -55,8 +63,10 @@ function groupRow(group, titles = []) {
  * The rows say the kinds at once, and the titles when those are read. A delegate's read would be in her Activity, so he gets the kinds.
  * @param {any} here
  * @param {Line[]} added
+ * @param {import('../../js/account.js').Rule[] | null} rules her consents and exclusions; null if they are not all known
  */
-export function newRecords(here, added) {
+export function newRecords(here, added, rules) {
+  const mayName = here.patient === here.me.did && rules?.every((rule) => !(rule.kind === 'exclusion' && isStanding(rule) && selectsRecords(rule.provision)));
   const found = GROUPS.map((group) => ({ ...group, records: added.filter((record) => groupOf(record) === group) })).filter(({ records }) => records.length);
   const groups = found.length ? found : [{ ...REST, records: added }];
   const rows = groups.map((group) => groupRow(group));
@@ -66,7 +76,7 @@ export function newRecords(here, added) {
     const titles = await titlesOf(here, groups.map(toOpen));
     for (const [place, group] of groups.entries()) rows[place].replaceChildren(...groupRow(group, titles[place]).childNodes);
   }
-  if (list && groups.flatMap(toOpen).length && here.patient === here.me.did) {
+  if (list && mayName && groups.flatMap(toOpen).length) {
     list.dataset.naming = '';
     // After a failure the kinds stay, and Records says what is wrong.
     addTitles().catch(() => null).finally(() => delete list.dataset.naming);
