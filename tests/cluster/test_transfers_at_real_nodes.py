@@ -78,7 +78,7 @@ def test_the_desk_confirms_a_transfer_and_the_physician_sees_both_hospitals_alle
         until(lambda: "opted out at north" in town.run("access", "emergency", "--patient", chart, *why).stdout)
         sign_in(physician, town.place("south").web, town, "ben")
         physician.run("location.hash = arguments[0]", f"#patient/{chart}")
-        assert "Open without consent" not in physician.see("#other-files", "has opted out there")
+        assert "Open without consent" not in physician.see("#other-files", "has opted out at")
         check(physician)
 
 

@@ -278,4 +278,5 @@ export function counted(lines) {
 }
 /** The kinds of some records, without counts: hospitals store one fact as several records. */
 export const kindsAmong = (categories) => namedKinds([...new Set(categories.map((kind) => (hasWords(`named.${kind}`) ? kind : 'record')))].sort());
-export const namedKinds = (categories) => listed(categories.map((category) => words(`named.${category}`)));
+/** One list, also if a kind has two names: "diagnoses, letters, and documents". */
+export const namedKinds = (categories) => listed(categories.flatMap((category) => words(`named.${category}`).split(listed(['', '']))));

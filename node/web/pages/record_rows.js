@@ -2,8 +2,9 @@
 import { readable } from '../js/fhir.js';
 import { words } from '../words/words.js';
 import { allergyFacts, contradictedAmong } from './summary/allergies.js';
+import { shownNotesOf } from './summary/derived.js';
 import { dosageOf } from './summary/dosage.js';
-import { alsoSentWords, codes, isWithdrawn, list, named, notesOf, statusWords, string, unique, unknownWords } from './summary/entries.js';
+import { alsoSentWords, codes, isWithdrawn, list, named, statusWords, string, unique, unknownWords } from './summary/entries.js';
 import { medicineFacts, MEDICINES, medicineName } from './summary/medicines.js';
 import { endOf } from './summary/problems.js';
 import { containedResults } from './summary/results.js';
@@ -65,7 +66,7 @@ function rowOf(entry, find, now) {
   const { title, detail, moment, attachments } = readable(resource);
   const ownName = MEDICINES.includes(type) ? medicineName(entry, find).name || words('chart.unnamedMedicine')
     : type === 'AllergyIntolerance' ? allergyFacts([resource]).title : type === 'Condition' && !named(resource.code) && words('chart.unnamedProblem');
-  const notes = unique([entry.outdatedNote, ...texts, ...notesOf(resource), ...list(resource.specimen).flatMap((each) => specimenNotes(find(entry, each))), unknownWords([entry]),
+  const notes = unique([entry.outdatedNote, ...texts, ...shownNotesOf(resource), ...list(resource.specimen).flatMap((each) => specimenNotes(find(entry, each))), unknownWords([entry]),
     alsoSentWords([valid])]);
   // A report only names results that stand elsewhere by themselves, unless it says something of its own.
   const isIndex = type === 'DiagnosticReport' && list(resource.result).length + attachments.length > 0 && !notes.length && resource.status === 'final';

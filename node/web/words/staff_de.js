@@ -42,7 +42,7 @@ export default {
   'trouble.office.limit_reached': 'Das Krankenhaus hat dafür sein Tageslimit erreicht. Bitten Sie Ihre IT, es zu erhöhen.',
   'trouble.office.share_used': 'Sie haben dafür Ihr Tageslimit erreicht. Bitten Sie jemanden aus Ihrem Team, oder bitten Sie Ihre IT, es zu erhöhen.',
   'trouble.emergency.number_malformed': 'Die Nummer hat 12 Zeichen: Ziffern und die Buchstaben a bis f. Lassen Sie sie sich noch einmal vorlesen.',
-  'trouble.emergency.number_unknown': 'Unter dieser Nummer wartet kein Notfall der letzten Stunde. Lassen Sie sie sich noch einmal vorlesen, oder fragen Sie, ob die Akte schon offen ist.',
+  'trouble.emergency.number_unknown': 'Unter dieser Nummer wartet kein Notfall. Lassen Sie sie sich noch einmal vorlesen, oder fragen Sie, ob die Akte schon offen ist.',
   'trouble.emergency.second_not_independent': 'Sie können diesem Notfall nicht zustimmen. Das kann nur ärztliches, Pflege-, Hebammen- oder Rettungspersonal eines anderen behandelnden Krankenhauses.',
   'trouble.emergency.second_not_needed': 'Ein zweites Krankenhaus ist nicht mehr nötig. Sagen Sie am Telefon, dass die Akte jetzt geöffnet werden kann.',
 

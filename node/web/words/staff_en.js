@@ -42,9 +42,9 @@ export default {
   'trouble.office.limit_reached': 'The hospital has reached its daily limit for this. Ask your IT department to raise it.',
   'trouble.office.share_used': 'You have reached your daily limit for this. Ask a colleague, or ask your IT department to raise it.',
   'trouble.emergency.number_malformed': 'The number has 12 characters: digits, and the letters a to f. Ask your colleague to repeat it.',
-  'trouble.emergency.number_unknown': 'No emergency of the last hour waits under this number. Ask your colleague to repeat it, or whether the records are already open.',
+  'trouble.emergency.number_unknown': 'No emergency waits under this number. Ask your colleague to repeat it, or whether the records are already open.',
   'trouble.emergency.second_not_independent': 'You cannot agree to this emergency. It needs a physician, nurse, midwife or paramedic at another hospital that treats patients.',
-  'trouble.emergency.second_not_needed': 'Your colleague no longer needs a second hospital. Tell them to open the records again.',
+  'trouble.emergency.second_not_needed': 'No second hospital is needed now. Tell your colleague to open the records again.',
 
   'judge.lead': 'Somebody opened a patient\'s records without consent. Decide whether it was an emergency.',
   'judge.final': 'Your decision is final.',

@@ -21,7 +21,7 @@ HOSPITALS = ("North", "East")
 KINDS = {
     "laboratory": "laboratory results",
     "medication": "medicines",
-    "document": "letters and documents",
+    "document": "documents",
     "imaging": "scans with their reports",
     "genetics": "genetic results",
 }

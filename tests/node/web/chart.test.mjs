@@ -36,7 +36,7 @@ test('a tapered medicine has the dose of today first, with its end', () => {
 });
 
 test('a medicine that is taken as needed has its maximum', () => {
-  bothSay(otto, 'Morphine 10 mg', '10 mg, 1 × every 4 hours, as needed, at most 40 mg a day');
+  bothSay(otto, 'Morphine 10 mg', '10 mg, every 4 hours, as needed, at most 40 mg a day');
 });
 
 test('a result keeps its note, and a prohibition its reason', () => {

@@ -50,7 +50,7 @@ const CASES = {
   Timing: {
     event: [{ timing: { event: ['2026-12-27', '2026-12-28T07:00:00Z'] } }, 'on 27 Dec 2026 and 28 Dec 2026, 08:00', 'am 27.12.2026 und 28.12.2026, 08:00'],
     repeat: [repeating({ period: 8, periodUnit: 'h' }), 'at intervals of 8 hours', 'Abstand: 8 Stunden'],
-    code: [{ timing: { code: { coding: [{ code: 'QOD' }] } } }, '1 × every 2 days', '1 × alle 2 Tage'],
+    code: [{ timing: { code: { coding: [{ code: 'QOD' }] } } }, 'every 2 days', 'alle 2 Tage'],
   },
   Timing_Repeat: {
     boundsDuration: [repeating({ boundsDuration: span(10, 'd') }), 'for 10 days', '10 Tage lang'],

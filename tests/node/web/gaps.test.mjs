@@ -88,7 +88,7 @@ for (const [name, event, afterMs, now, notice, requests] of [
   ['a return after an unusable message', 'focus', 0, { ...SHOWN, incomplete: [gap('refused')] }, /have changed/, 1],
   ['a return to the same records', 'focus', 0, SHOWN, /^$/, 1],
   ['a return after the access has ended', 'focus', 0, { code: 'http.not_yours' }, /no longer have access/, 1],
-  ['a return that fails for another reason', 'focus', 0, { code: 'http.busy' }, /cannot check/, 1],
+  ['a return that fails for another reason', 'focus', 0, { code: 'http.busy' }, /may no longer be current/, 1],
 ]) {
   test(`an open chart says whether it is out of date, and draws nothing by itself: ${name}`, async (context) => {
     const view = document.createElement('button');

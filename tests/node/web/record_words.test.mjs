@@ -76,3 +76,19 @@ test('text that the author of a letter has deleted is left out, and an exponent 
   };
   assert.deepEqual(Object.keys(cases).map(plainText), Object.values(cases));
 });
+
+test('a custodian\'s note on a changed result has a date as the page writes it, and a sender\'s note stays as it is', async () => {
+  const note = [{ text: 'Replaces the earlier value 4.1 mmol/L, reported on 2026-03-01 09:00.' }];
+  const result = { resourceType: 'Observation', status: 'corrected', code: { text: 'Potassium' }, valueQuantity: { value: 6.8 }, note };
+  const meta = { tag: [{ system: 'urn:caretrace:derived', code: 'hl7v2' }] };
+
+  assert.match((await chartOf([{ ...result, meta }])).textContent, /reported on (1 Mar|Mar 1,) 2026 09:00/);
+  assert.match((await chartOf([result])).textContent, /reported on 2026-03-01 09:00/);
+});
+
+test('a kind with two names does not put a second "and" into a list', async () => {
+  const { namedKinds } = await import('../../../node/web/pages/names.js');
+
+  assert.equal(namedKinds(['document']), 'letters and documents');
+  assert.equal(namedKinds(['condition', 'document']), 'diagnoses, letters, and documents');
+});

@@ -4,6 +4,7 @@
 // sender's lists of medicines, allergies or diagnoses. Its `kind` is, for example, 'admission' or 'discharge'.
 // `isRelisted`: the list that lacks an entry has another one for its product.
 import { LOCAL_TIME_NOTE } from '../../js/summary_definition.js';
+import { stated } from '../../words/words.js';
 import { dated } from './dates.js';
 import { codings, list, notesOf, string } from './entries.js';
 
@@ -12,12 +13,17 @@ import { codings, list, notesOf, string } from './entries.js';
 /** @typedef {import('./dates.js').Dated & { kind: string, isComplete: boolean, isRelisted: boolean, sender: string, hospital: string }} ListMark */
 
 const LOCAL_TIME = new RegExp(LOCAL_TIME_NOTE);
+// In the notes about a changed or disputed result (node/formats/conversion/changed_results.py).
+const DAY_OF_REPORT = /(?<=^Replaces the earlier value .*, reported on |^Reported on )\d{4}-\d\d-\d\d/s;
+
+/** @type {(resource: Fhir) => string[]} A custodian's own notes get the page's form of a date. */
+export const shownNotesOf = (resource) => notesOf(resource).map((note) => (isDerived(resource) ? note.replace(DAY_OF_REPORT, stated) : note));
 
 /** @type {(resource: Fhir) => string | undefined} */
 export const localTimeOf = (resource) => notesOf(resource).map((note) => note.match(LOCAL_TIME)?.[1]).find(Boolean);
 
 /** @type {(resource: Fhir) => string[]} */
-export const clinicalNotesOf = (resource) => notesOf(resource).filter((note) => !LOCAL_TIME.test(note));
+export const clinicalNotesOf = (resource) => shownNotesOf(resource).filter((note) => !LOCAL_TIME.test(note));
 
 /** @type {(holder: Fhir | undefined, name: string) => Fhir[]} */
 export const extensionsOf = (holder, name) => list(holder?.extension).filter((each) => each?.url === `urn:caretrace:${name}`);

@@ -60,7 +60,8 @@ function frequencyWords(repeat) {
   if (!span) return words('dose.times', { times });
   const isDaily = ['1 d', '24 h'].includes(`${amount} ${unit}`);
   if (isDaily && /^[1-4]$/.test(times)) return words(`dose.daily.${times}`);
-  return amount === '1' ? words(`dose.per.${unit}`, { amount: words('dose.times', { times }) }) : words('dose.every', { times, span });
+  if (amount === '1') return words(`dose.per.${unit}`, { amount: words('dose.times', { times }) });
+  return words(times === '1' ? 'dose.onceEvery' : 'dose.every', { times, span });
 }
 
 /** @param {unknown} code */
