@@ -450,7 +450,7 @@ def forge(north: North, path: Path) -> None:
     [
         (lambda _, path: path.unlink(), "is missing"),
         (lambda _, path: path.write_bytes(path.read_bytes()[:-1]), "is damaged"),
-        (lambda _, path: path.write_bytes(path.read_bytes().replace(b"journal/1", b"journal/2")), "newer release"),
+        (lambda _, path: path.write_bytes(path.read_bytes().replace(b"journal/2", b"journal/3")), "newer release"),
         (lambda north, path: path.write_bytes(north.files()[0].read_bytes()), "was not written by this node"),
         (forge, "was not written by this node"),
     ],
