@@ -56,7 +56,7 @@ def disclose_records(context: ExecutionContext, state: StateReader) -> StateChan
     # The positions of the records, by their *ground*: the consent that permits them, and the end of the permit.
     places = dict[tuple[bytes | None, int], list[int]]()
     case = None
-    decisions = AccessDecisionCache[AccessPermitted](state, did, patient, context.time_s, is_holder=False)
+    decisions = AccessDecisionCache[AccessPermitted](state, did, patient, context.time_s)
     for place, record in enumerate(arguments.records):
         decide_alone = partial(_decide_record, context, counts, did, person, record)
         try:

@@ -8,6 +8,7 @@ The others derive what the state does not store. None of them is a ledger rule.
 
 * Who may see what: ``delegates`` for a delegate from whom something is hidden, ``roles`` for a reader's role,
   ``limits`` and ``ended_access`` for a practitioner's grants.
+* ``classes`` decides once for all records that a patient's rules cannot tell apart.
 * Consents: ``consent_status`` says whether one can permit anything now, and ``activations`` which charts have copies.
   ``guardian_grants`` finds those that end soon because a guardianship is over.
 * Trails: ``decisions`` finds who has really decided, ``disclosure`` the permits of disclosed records, and

@@ -22,7 +22,7 @@ for a record whose facts have that label.
 from collections.abc import Callable, Collection, Iterable, Mapping
 from copy import copy
 from datetime import datetime
-from functools import cached_property, partial
+from functools import cached_property
 from typing import NamedTuple
 
 from msgspec import UNSET
@@ -85,7 +85,6 @@ from node.ledger.contracts.policy import (
     provision_name,
 )
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.record_classes import AccessDecisionCache
 from node.ledger.contracts.record_state import (
     KINDS,
     is_blocked_by_erasure,
@@ -99,6 +98,7 @@ from node.ledger.contracts.signers import enrolment_refusal_code, may_read_as_pa
 from node.ledger.contracts.standing_denials import decide_by_standing_denials, find_standing_denials
 from node.ledger.contracts.study_export import is_export_only
 from node.ledger.views.activations import exclusions_of_account, outdated_copies
+from node.ledger.views.classes import RecordClass, RecordClasses
 from node.ledger.views.emergency import list_emergencies
 from node.ledger.views.rendering import format_id, format_time_ms, show_permit_basis
 from node.ledger.views.roles import (
@@ -297,20 +297,18 @@ def predict_refused_reads(
     Readers leave them out of their requests. Before protocol version 3, the ledger accepts no more requests for a
     patient from somebody who was refused too often, not even permitted ones. ``emergency_id`` is an emergency to cite.
     """
-    draft = StateOverlay(state)
+    classes = RecordClasses(state, time_ms)
+    draft = StateOverlay(classes.state)
     refused = dict[bytes, str]()
-    classes = dict[bytes, AccessDecisionCache[_ExplainedDecision | str]]()
+
+    def decide(known: RecordClass) -> _ExplainedDecision | str:
+        return _decide(draft, requester, known.record, purpose, time_ms, known.facts, case=emergency_id)
+
     for record in records:
         if (entry := RECORDS.get(state, record)) is None:
             found = _decide(draft, requester, record, purpose, time_ms, None)
         else:
-            if entry.patient not in classes:
-                classes[entry.patient] = AccessDecisionCache(
-                    state, requester, entry.patient, time_ms // 1000, is_holder=True
-                )
-            facts = load_facts(record)
-            decide_alone = partial(_decide, draft, requester, record, purpose, time_ms, facts, case=emergency_id)
-            found = classes[entry.patient].decide(record, entry, decide_alone, facts=facts)
+            found = classes.decide(requester, decide, RecordClass(record=record, entry=entry, facts=load_facts(record)))
         if isinstance(found, str) or not found.decision.is_permitted:
             refused[record] = found if isinstance(found, str) else found.decision.code
         else:
@@ -549,6 +547,12 @@ class PractitionerChartRights:
         """Return what is left without the grants of these ids."""
         return self._with_grants(lambda name, _: name not in consents) if consents else self
 
+    def for_classes(self, classes: RecordClasses) -> PractitionerChartRights:
+        """Return the same rights, which also know the records that stand for some classes."""
+        same = copy(self)
+        same._state = classes.state
+        return same
+
     def _with_grants(self, is_kept: Callable[[bytes, ConsentEntry], bool]) -> PractitionerChartRights:
         rest = copy(self)
         rest._consents = [(name, each) for name, each in self._consents if each.is_exclusion or is_kept(name, each)]
@@ -737,6 +741,10 @@ class PractitionerChartRights:
         requests = (replace(request, purpose=purpose) for purpose in self._purposes)
         allowed = (each for each in requests if not is_barred_from_treating(self._consents, each, facts))
         return any(self._is_served(each, facts, evaluate_consents(self._consents, each)) for each in allowed)
+
+    def covers_class(self, known: RecordClass) -> bool:
+        """Like ``covers``, for ``RecordClasses.decide``."""
+        return self.covers(known.record, known.facts)
 
     def is_counted(self, record_id: bytes) -> bool:
         """Whether a read of one of the patient's records may count against the limits of a consent."""

@@ -64,10 +64,10 @@ from node.ledger.contracts.entries import (
 from node.ledger.contracts.members import EVIDENCE
 from node.ledger.contracts.people import has_enrolled_practitioners
 from node.ledger.contracts.policy import RecordFacts
-from node.ledger.contracts.record_classes import AccessDecisionCache
 from node.ledger.contracts.record_state import legal_hold_access_end_s, require_record
 from node.ledger.contracts.signers import DELEGATES, RECOVERIES, load_key_owner
 from node.ledger.contracts.study import OPEN_STUDIES
+from node.ledger.views.classes import RecordClass, RecordClasses
 from node.ledger.views.disclosure import StateWithDisclosurePermits
 from node.ledger.views.trail import LedgerViewer
 from node.servers.api.responses import (
@@ -454,19 +454,15 @@ async def _select_covered(
     """Return the records that a practitioner may read, both by the ledger's facts and by the ``load_facts`` ones."""
     if (access := context.treatment(patient)) is None:
         return []
-    # No block may come between these two: they must know the same consents.
-    classes = AccessDecisionCache[bool](
-        context.state, context.caller.did, patient, context.time_ms // 1000, is_holder=True
-    )
+    classes = RecordClasses(context.state, context.time_ms)
+    covers = partial(classes.decide, context.caller.did, access.for_classes(classes).covers_class)
 
     def is_covered(record: bytes) -> bool:
         entry = require_record(context.state, record)
-        if not classes.decide(record, entry, partial(access.covers, record)):
+        if not covers(RecordClass(record=record, entry=entry)):
             return False
-        if (facts := load_facts(record)) is None:
-            return True
-        facts = facts.without_uncertain_links()
-        return classes.decide(record, entry, partial(access.covers, record, facts), facts=facts)
+        facts = load_facts(record)
+        return facts is None or covers(RecordClass(record=record, entry=entry, facts=facts.without_uncertain_links()))
 
     return await in_thread(lambda: [*filter(is_covered, records)], reads_only=True)
 

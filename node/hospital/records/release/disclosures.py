@@ -3,14 +3,15 @@
 * This member signs only a list of which it would release every record. Otherwise it names the records that it
   withholds, and the reader signs the rest. So a withheld record does not count as read, and spends no use of a consent.
 * Keys leave only after the commit, and after each record has been checked again.
+* Lists that arrive together share a block. A reader's full pages take that reader's short lists along. But other short
+  lists, and all that have an allergy, wait only for each other. An emergency waits for none.
 * A signed list releases its keys once.
 * A request of an outage takes the same steps, and ``outage`` gives it its trace.
 """
 
 import logging
 import math
-from collections.abc import Callable, Mapping
-from contextlib import nullcontext
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 from caretrace.keys.encryption import seal_disclosed_keys
@@ -35,6 +36,7 @@ from node.hospital.records.release.read_messages import (
 )
 from node.hospital.records.release.record_opener import PreparedKeyReleases
 from node.ledger.contracts.entries import PEOPLE, is_member_or_successor
+from node.ledger.contracts.record_state import require_record
 from node.ledger.contracts.rule import ContractError, StateOverlay
 from node.ledger.contracts.signers import load_key_owner
 from node.ledger.execution.includable import (
@@ -64,7 +66,8 @@ class DisclosureService:
         self._pending_state = pending_state
         self.outage_log = outage_log
         self._under_way: dict[bytes, Transaction] = {}
-        self._gathering = SubmissionBarrier()
+        self._short_lists = SubmissionBarrier()
+        self._pages = SubmissionBarrier()
 
     @DISCLOSE_SERVICE.handler
     async def on_requests(
@@ -149,16 +152,14 @@ class DisclosureService:
         # The records are checked as if the ledger had their permits already.
         draft = StateOverlay(state)
         draft.apply(expected.permit_writes())
-        # Short lists wait for each other, to share a block. A full page is worth its own: the reader then works on it
-        # while this node opens the next one.
-        is_full = len(records) == DISCLOSED_MAX
-        with nullcontext() if is_full else self._gathering.preparing():
+        gathering = self._pages if self._belongs_to_pages(reader_key, event.records) else self._short_lists
+        with gathering.preparing():
             opened = await self._releases.opener.open_records(peer, records, draft, room_bytes)
             if opened.withheld:
                 return _unsigned_response(_withheld_records(opened, records))
             is_emergency = event.case is not None
-            if not is_emergency and not is_full:
-                await self._gathering.wait(self._count_requested_by(reader_key))
+            if not is_emergency:
+                await gathering.wait(sum(self._lengths_requested_by(reader_key)))
         if transaction.body.chain_id == self.outage_log.chain_id:
             committed: Disclosure | None = await self.outage_log.trace_read(transaction)
         else:
@@ -170,13 +171,21 @@ class DisclosureService:
         opened = await self._releases.opener.check_again(peer, opened, committed.permit_writes())
         return self._release(committed, records, opened)
 
-    def _count_requested_by(self, reader_key: bytes) -> int:
-        """Count the records that a reader waits for. A chart's only allergy belongs into the block of its results."""
-        return sum(
+    def _belongs_to_pages(self, reader_key: bytes, records: Sequence[bytes]) -> bool:
+        """Tell whether a list may wait until full pages are opened."""
+        if len(records) == DISCLOSED_MAX:
+            return True
+        if DISCLOSED_MAX not in self._lengths_requested_by(reader_key):
+            return False
+        return all(require_record(self._context.state, each).category != "allergy" for each in records)
+
+    def _lengths_requested_by(self, reader_key: bytes) -> list[int]:
+        """Return the lengths of the lists that a reader waits for."""
+        return [
             len(transaction.arguments.records)
             for transaction in self._under_way.values()
             if _reader_key_of(transaction) == reader_key
-        )
+        ]
 
     def _explain_refusal(self, transaction: Transaction, code: str) -> DisclosureResponse:
         """Name all records that the ledger refuses, because its outcome names only the first.

@@ -46,10 +46,9 @@ from node.hospital.records.release.permit_checks import (
     VIEW_ONLY,
     PermitChecker,
     PermittedRecord,
-    RecordLocationAndPolicy,
-    decision_cache_for,
 )
 from node.hospital.records.release.policy_factory import ReleasePolicyFactory
+from node.hospital.records.release.policy_loader import RecordLocationAndPolicy
 from node.hospital.records.release.read_messages import (
     ANNOUNCE_GROUP_SERVICE,
     ANNOUNCE_SERVICE,
@@ -202,7 +201,8 @@ class KeyReleaseService:
         """
         await self.wait_until_ready(request.height, in_outage=self.servings.are_provisional([request.access]))
         located = await self._locate_record(peer, request.access)
-        permitted = self._permits.require_permitted(peer, request.access, self._context.state, located)
+        classes = self._permits.classes_in(self._context.state)
+        permitted = self._permits.require_permitted(peer, request.access, classes, located)
         # Attack: a peer sends an offset that is too large for the file system. Answer that nothing is left to read.
         if request.offset >= permitted.size_bytes:
             return CiphertextChunk(permitted.size_bytes, b"")
@@ -241,16 +241,21 @@ class KeyReleaseService:
         """Prepare what a reader gets, and only then record the read, so that a damaged record does not count."""
         await self.wait_until_ready(request.height)
         access = request.access
+
+        def require_permitted(located: RecordLocationAndPolicy) -> PermittedRecord:
+            classes = self._permits.classes_in(self._pending_state())
+            return self._permits.require_permitted(peer, access, classes, located, is_view=is_view)
+
         async with self.servings.turn(access):
             located = await self._locate_record(peer, access)
-            permitted = self._permits.require_permitted(peer, access, self._pending_state(), located, is_view=is_view)
+            permitted = require_permitted(located)
             prepared = await in_thread(prepare, permitted, reads_only=True)
             if self.servings.begin([access]):
                 await self.servings.commit(ServeAccess(access))
             # Check again: meanwhile a revocation or a freeze may have arrived, or the permit may have expired.
-            if not self.opener.is_current(located):
+            if not await located.loader.is_current():
                 located = await self.opener.find(permitted.access.record)
-            permitted = self._permits.require_permitted(peer, access, self._pending_state(), located, is_view=is_view)
+            permitted = require_permitted(located)
         unlogged = await self.servings.log_repeats([access])
         if unlogged:
             raise _not_logged()
@@ -356,10 +361,10 @@ class KeyReleaseService:
         descriptions = list[Description]()
         height = 0
         reader = b""
-        decisions = decision_cache_for(opened)
+        classes = self._permits.classes_in(state)
         for access, record in opened.items():
             try:
-                permitted = self._permits.require_permitted(peer, access, state, record.place, decisions)
+                permitted = self._permits.require_permitted(peer, access, classes, record.place)
             except ReleaseRefusedError as error:
                 withheld[access] = error
                 continue

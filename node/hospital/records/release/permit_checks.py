@@ -2,14 +2,14 @@
 
 A *permit* (``AccessEntry``) is the ledger's decision that a reader may read a record, and an *access* is its id.
 ``peer`` is the member that presents it. There are two checks. ``require_wanted`` comes before the record is opened, and
-may wait. ``require_permitted`` never waits, so callers repeat it just before the key leaves.
+may wait. ``require_permitted`` never waits, so callers repeat it just before the key leaves. It decides
+once for each class of records and each *ground*, which is a permit without its record.
 """
 
-from collections.abc import Iterable, Sized
-from dataclasses import dataclass
+from collections.abc import Iterable
 from typing import NamedTuple
 
-from msgspec.structs import replace as replace_fields
+from msgspec.structs import replace
 
 from caretrace.keys.encryption import (
     Location,
@@ -23,7 +23,7 @@ from node.hospital.member.custodian import (
 )
 from node.hospital.records.release.delayed_release import WAITS, DelayedReleases, format_delay_message
 from node.hospital.records.release.policy_factory import ReleasePolicyFactory
-from node.hospital.records.release.release_classes import cached_release_refusal_code
+from node.hospital.records.release.policy_loader import RecordLocationAndPolicy
 from node.hospital.records.release.release_policy import (
     DENIED,
     RecordReleasePolicy,
@@ -32,29 +32,22 @@ from node.hospital.records.release.release_policy import (
 )
 from node.ledger.contracts.access_decisions import permit_refusal_code
 from node.ledger.contracts.emergency import CASES
-from node.ledger.contracts.entries import ACCESSES, RECORDS, AccessEntry, RecordEntry, is_member_or_successor
+from node.ledger.contracts.entries import ACCESSES, AccessEntry, RecordEntry, is_member_or_successor
 from node.ledger.contracts.record import must_destroy_copy
-from node.ledger.contracts.record_classes import AccessDecisionCache
-from node.ledger.contracts.record_state import load_holders, serving_members
+from node.ledger.contracts.record_state import load_holders, require_record, serving_members
 from node.ledger.contracts.study_export import may_get_identified_record
+from node.ledger.views.classes import RecordClasses
 from node.ledger.views.disclosure import StateWithDisclosurePermits
 
 # A study may have only the record's *view*: the de-identified extract that its holder builds.
 VIEW_ONLY = "study.view_only"
 
 _DENIED_BY_MORE = "the patient's consents do not permit this read (the custodian checks more than the ledger does)"
+_Refusal = tuple[str, str]
+"""A code and its message."""
 
 
-class RecordLocationAndPolicy(NamedTuple):
-    """A record's location in the vault, its release policy, and the store's count of writes before both were read."""
-
-    location: Location
-    policy: RecordReleasePolicy
-    writes: int
-
-
-@dataclass(frozen=True, slots=True)
-class PermittedRecord:
+class PermittedRecord(NamedTuple):
     """A permit, its record, and where this member keeps it."""
 
     access: AccessEntry
@@ -65,10 +58,6 @@ class PermittedRecord:
     def size_bytes(self) -> int:
         """The length of the ciphertext when it was written."""
         return sealed_size_bytes(self.location.size_bytes)
-
-
-DecisionCaches = dict[tuple[bytes, bytes], AccessDecisionCache[str]]
-"""The refusal codes of one request on one state, by reader and patient."""
 
 
 class PermitChecker:
@@ -100,72 +89,83 @@ class PermitChecker:
         Raises:
             ReleaseRefusedError: there is no such permit, the release policy refuses it, or the patient has to wait.
         """
-        access, record = self._found(peer, access_id, state)
+        access = self._require_permit(peer, access_id, state)
+        record = require_record(state, access.record)
+        if refusal := self._holders_refusal(state, access, record):
+            raise ReleaseRefusedError(*refusal)
         for check in self._release_policies.permit_checks:
             await check(access, record)
         if until_ms := await self._delays.delay(access.requester, access.record):
             raise ReleaseRefusedError(WAITS, format_delay_message(record.custodian, until_ms))
         return access
 
-    def _found(self, peer: str, access_id: bytes, state: StateReader) -> tuple[AccessEntry, RecordEntry]:
+    def _require_permit(self, peer: str, access_id: bytes, state: StateReader) -> AccessEntry:
         access = ACCESSES.get(state, access_id) or ACCESSES.get(self._with_disclosures, access_id)
         # Answer the same for missing permits and for those of other members, so that nobody can find out about them.
         if access is None or not is_member_or_successor(peer, access.member, state):
             raise ReleaseRefusedError("access.not_found", "the ledger has no such permit for a reader of this member")
-        record = RECORDS.get(state, access.record)
-        assert record is not None, "a permit is for a registered record"
+        return access
+
+    def _holders_refusal(self, state: StateReader, access: AccessEntry, record: RecordEntry) -> _Refusal | None:
+        """Return why this member is not the one to serve a permit."""
         if self._context.member not in serving_members(state, load_holders(state, access.record, record)):
-            raise ReleaseRefusedError("access.not_custodian", "this member does not hold the record")
+            return "access.not_custodian", "this member does not hold the record"
         time_s = self._context.ledger.head.header.time_ms // 1000
         # A hospital reads to defend a legal claim. That needs no consent, so a revoked copy counts too.
         if access.consent == BY_CLAIM:
             if not is_member_or_successor(self._context.member, access.member, state):
-                raise ReleaseRefusedError(
-                    "access.not_custodian", "for a legal claim, a hospital may read only its own copy"
-                )
+                return "access.not_custodian", "for a legal claim, a hospital may read only its own copy"
         elif must_destroy_copy(state, self._context.member, access.record, record, time_s):
-            raise ReleaseRefusedError("record.not_held", "the patient has revoked this member's copy")
-        return access, record
+            return "record.not_held", "the patient has revoked this member's copy"
+        return None
+
+    def classes_in(self, state: StateReader) -> RecordClasses:
+        """Return what ``require_permitted`` needs to decide by a state, and by the present time."""
+        return RecordClasses(state, self._context.clock.now_ms())
 
     def require_permitted(
         self,
         peer: str,
         access_id: bytes,
-        state: StateReader,
+        classes: RecordClasses,
         place: RecordLocationAndPolicy,
-        classes: DecisionCaches | None = None,
         *,
         is_view: bool = False,
     ) -> PermittedRecord:
-        """Return a permit with its record, if both ``state`` and the record's policy allow the release now.
+        """Return a permit with its record, if both the state of ``classes`` and the record's policy allow the release.
 
         Raises:
             ReleaseRefusedError: one of them does not.
         """
-        access, record = self._found(peer, access_id, state)
-        clock = self._context.clock
-        now_ms = clock.now_ms()
-        if clock.has_stood_still and (ended := self._ended_in_standstill(state, access)):
-            raise ReleaseRefusedError(ended, "the permit is no longer valid")
-
-        def refusal() -> str:
-            return permit_refusal_code(state, access, record, now_ms) or place.policy.for_permit(state, access, now_ms)
-
-        # Records that no rule can tell apart share one decision (``release_classes``).
-        if classes is None or access.study:
-            code = refusal()
+        state = classes.state
+        time_ms = classes.time_ms
+        policy = place.policy
+        access = self._require_permit(peer, access_id, state)
+        assert access.record == policy.record, "the policy is that of the permit's record"
+        ground = replace(access, record=b"")
+        if access.study is None:
+            refusal = classes.decide(access.requester, self._refusal, policy, state, ground, time_ms)
         else:
-            if (pair := (access.requester, record.patient)) not in classes:
-                classes[pair] = AccessDecisionCache(state, *pair, now_ms // 1000, is_holder=True)
-            code = cached_release_refusal_code(classes[pair], place.policy, refusal, replace_fields(access, record=b""))
-        if code and permit_refusal_code(state, access, record, now_ms):
-            raise ReleaseRefusedError(code, "the permit is no longer valid")
-        if code := refusal_for_reader(self._context, access.requester, code):
-            raise ReleaseRefusedError(code, _DENIED_BY_MORE if code == DENIED else refusal_message(code))
-        facts = place.policy.facts
-        if access.study and not is_view and not may_get_identified_record(state, access, record, now_ms // 1000, facts):
+            refusal = self._refusal(policy, state, ground, time_ms)
+        if refusal:
+            raise ReleaseRefusedError(*refusal)
+        needs_names = access.study is not None and not is_view
+        if needs_names and not may_get_identified_record(state, access, policy.entry, time_ms // 1000, policy.facts):
             raise deidentified_only_error()
-        return PermittedRecord(access, record, place.location)
+        return PermittedRecord(access, policy.entry, place.location)
+
+    def _refusal(
+        self, policy: RecordReleasePolicy, state: StateReader, ground: AccessEntry, time_ms: int
+    ) -> _Refusal | None:
+        access = replace(ground, record=policy.record)
+        if refusal := self._holders_refusal(state, access, policy.entry):
+            return refusal
+        ended = self._ended_in_standstill(state, access) if self._context.clock.has_stood_still else ""
+        if code := ended or permit_refusal_code(state, access, policy.entry, time_ms):
+            return code, "the permit is no longer valid"
+        if code := refusal_for_reader(self._context, access.requester, policy.for_permit(state, access, time_ms)):
+            return code, _DENIED_BY_MORE if code == DENIED else refusal_message(code)
+        return None
 
     def _ended_in_standstill(self, state: StateReader, access: AccessEntry) -> str:
         """Return a code if a permit or its emergency has ended, although the ledger's time has not reached that end."""
@@ -174,11 +174,6 @@ class PermitChecker:
             return "access.permit_ended"
         emergency = CASES.get(state, access.case) if access.case else None
         return "case.over" if emergency and clock.now_for(emergency.time_ms) > emergency.until_ms else ""
-
-
-def decision_cache_for(records: Sized) -> DecisionCaches | None:
-    """Return an empty cache of decisions; None for a single record, which is decided faster without one."""
-    return {} if len(records) > 1 else None
 
 
 def deidentified_only_error() -> ReleaseRefusedError:

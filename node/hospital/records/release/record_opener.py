@@ -1,7 +1,7 @@
 """Reads and checks the permitted records before their reads are recorded, so that a damaged one does not count.
 
-* A read waits for a block between opening and release. If the store has had any write meanwhile, the record's
-  restrictions are read again, because that write may be a freeze or an opt-out.
+* A read waits for a block between opening and release. If ``policy_loader`` then finds the policies outdated, they are
+  loaded again.
 * An *announced* read opens its records early. They are used if the keys are requested within 2 s, and otherwise opened
   again.
 """
@@ -11,7 +11,6 @@ import math
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import nullcontext
-from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 import trio
@@ -29,18 +28,13 @@ from node.hospital.member.custodian import (
 from node.hospital.member.threads import in_thread
 from node.hospital.records.release.content_kinds import MediaTypeAndTitle, detect_blob_type_and_title
 from node.hospital.records.release.expected_permits import ExpectedPermits
-from node.hospital.records.release.permit_checks import (
-    PermitChecker,
-    PermittedRecord,
-    RecordLocationAndPolicy,
-    decision_cache_for,
-)
+from node.hospital.records.release.permit_checks import PermitChecker, PermittedRecord
 from node.hospital.records.release.policy_factory import ReleasePolicyFactory
+from node.hospital.records.release.policy_loader import PolicyLoader, RecordLocationAndPolicy
 from node.hospital.records.release.read_messages import (
     CONTENTS_BYTES_MAX,
     GROUPED_READS_MAX,
 )
-from node.hospital.records.store.held_records import OffLedgerRecordFactsReader
 from node.hospital.vault.data_keys import DataKey, DataKeyStore
 from node.hospital.vault.errors import BlobDamagedError, VaultError, VaultUnreachableError
 from node.hospital.vault.vault import Vault
@@ -56,11 +50,8 @@ OPENED_EARLY_S = 2.0
 """Records that were opened for an announcement are not opened again if their keys are requested within this time."""
 OPENED_EARLY_MAX = 32
 
-_Finder = Callable[[bytes], RecordLocationAndPolicy]
 
-
-@dataclass(frozen=True, slots=True)
-class OpenedRecord:
+class OpenedRecord(NamedTuple):
     """A record that is ready to be served: its place, key and kind, and its ciphertext if that is short."""
 
     place: RecordLocationAndPolicy
@@ -116,27 +107,25 @@ class RecordOpener:
         Raises:
             ReleaseRefusedError: it is not here.
         """
-        return await in_thread(self._finder(), record, reads_only=True)
+        loader = PolicyLoader(self._context, self._data_keys, self._release_policies)
 
-    def _finder(self) -> _Finder:
-        """Return what ``find`` does as a function that blocks, for the records of one request."""
-        facts_reader = OffLedgerRecordFactsReader(self._context.state, self._data_keys)
-        policies = self._release_policies.for_request()
+        def load() -> RecordLocationAndPolicy:
+            with loader.loading():
+                return self._load(loader, record)
 
-        def find(record: bytes) -> RecordLocationAndPolicy:
-            try:
-                kept = facts_reader.stored_info_of(record)
-            except SealError:
-                self.on_failed_read(record)
-                raise _not_held() from None
-            return RecordLocationAndPolicy(kept.location, policies.of_record(record, kept.facts), policies.writes)
+        return await in_thread(load, reads_only=True)
 
-        return find
+    def _load(self, loader: PolicyLoader, record: bytes) -> RecordLocationAndPolicy:
+        try:
+            return loader.load(record)
+        except SealError:
+            self.on_failed_read(record)
+            raise _not_held() from None
 
     async def open_early(self, peer: str, expected: ExpectedPermits) -> dict[bytes, OpenedRecord]:
         """Open the records that this member would release, and keep them for the request for their keys."""
         records, _ = await self._permits.wanted_records(peer, expected.permits, expected.state_after)
-        opened, _ = split_by_outcome(await self.open_all(peer, records, expected.state_after, {}), CONTENTS_BYTES_MAX)
+        opened, _ = split_by_outcome(await self._open_all(peer, records, expected.state_after, {}), CONTENTS_BYTES_MAX)
         self._opened_early.append(_OpenedEarly(dict(opened), trio.current_time() + OPENED_EARLY_S))
         return opened
 
@@ -155,7 +144,11 @@ class RecordOpener:
     ) -> tuple[dict[bytes, OpenedRecord], dict[bytes, ReleaseRefusedError]]:
         """Open records and check their content, so that damaged records are not recorded as read."""
         records, withheld = await self._permits.wanted_records(peer, accesses, self._context.state)
-        found = await self.open_all(peer, records, self._pending_state(), self._take_opened_early(accesses))
+        early = self._take_opened_early(accesses)
+        if records.keys() <= early.keys():
+            found = await self.refresh(peer, {access: early[access] for access in records}, self._pending_state)
+        else:
+            found = await self._open_all(peer, records, self._pending_state(), early)
         opened, failed = split_by_outcome(found, room_bytes)
         return opened, withheld | failed
 
@@ -164,7 +157,8 @@ class RecordOpener:
     ) -> PreparedKeyReleases:
         """Check and open the records of the permits that a disclosure would give, which ``draft`` has."""
         records, withheld = await self._permits.wanted_records(peer, accesses, draft)
-        ready, failed = split_by_outcome(await self.open_all(peer, records, draft, {}, with_titles=False), room_bytes)
+        found = await self._open_all(peer, records, draft, {}, with_titles=False)
+        ready, failed = split_by_outcome(found, room_bytes)
         return PreparedKeyReleases(ready, withheld | failed)
 
     async def check_again(self, peer: str, opened: PreparedKeyReleases, permits: Writes) -> PreparedKeyReleases:
@@ -177,33 +171,29 @@ class RecordOpener:
 
         found = await self.refresh(peer, opened.ready, foreseen)
         checked = PreparedKeyReleases({}, {})
-        state = foreseen()
-        classes = decision_cache_for(found)
+        classes = self._permits.classes_in(foreseen())
         for access, each in found.items():
             if isinstance(each, ReleaseRefusedError):
                 checked.withheld[access] = each
                 continue
             try:
-                self._permits.require_permitted(peer, access, state, each.place, classes)
+                self._permits.require_permitted(peer, access, classes, each.place)
                 checked.ready[access] = each
             except ReleaseRefusedError as error:
                 checked.withheld[access] = error
         return checked
 
-    def is_current(self, place: RecordLocationAndPolicy) -> bool:
-        """Tell whether a policy still holds. Any write since it was loaded may be a freeze or an opt-out."""
-        return place.writes == self._data_keys.store.writes
-
     async def refresh(
         self, peer: str, opened: Mapping[bytes, OpenedRecord], state: Callable[[], StateReader]
     ) -> dict[bytes, OpenedRecord | ReleaseRefusedError]:
         """After a wait, load and apply the policies of opened records again, unless they still hold."""
-        if all(self.is_current(each.place) for each in opened.values()):
-            return {**opened}
-        records = {access: each.held.access.record for access, each in opened.items()}
-        return await self.open_all(peer, records, state(), opened)
+        for loader in {each.place.loader for each in opened.values()}:
+            if not await loader.is_current():
+                records = {access: each.held.access.record for access, each in opened.items()}
+                return await self._open_all(peer, records, state(), opened)
+        return {**opened}
 
-    async def open_all(
+    async def _open_all(
         self,
         peer: str,
         records: Mapping[bytes, bytes],
@@ -212,23 +202,21 @@ class RecordOpener:
         *,
         with_titles: bool = True,
     ) -> dict[bytes, OpenedRecord | ReleaseRefusedError]:
-        """Open the records of some permits, in their order. Those in ``early`` need at most a new policy check."""
-        if all(access in early and self.is_current(early[access].place) for access in records):
-            return {access: early[access] for access in records}
+        """Open the records of some permits, in their order. Those in ``early`` only get a new policy check."""
         found = dict[bytes, OpenedRecord | ReleaseRefusedError]()
         waiting = iter(records.items())
         done = trio.Event()
-        find = self._finder()
+        loader = PolicyLoader(self._context, self._data_keys, self._release_policies)
 
         def open_next() -> None:
-            classes = decision_cache_for(records)
-            with self._data_keys.store.cached_reads():
+            classes = self._permits.classes_in(state)
+            with loader.loading():
                 for access, record in waiting:
                     try:
-                        place = find(record)
-                        held = self._permits.require_permitted(peer, access, state, place, classes)
+                        place = self._load(loader, record)
+                        held = self._permits.require_permitted(peer, access, classes, place)
                         found[access] = (
-                            replace(early[access], place=place)
+                            early[access]._replace(place=place)
                             if access in early
                             else self._open(place, held, with_title=with_titles)
                         )
@@ -316,7 +304,7 @@ def split_by_outcome(
         if isinstance(each, ReleaseRefusedError):
             withheld[access] = each
         elif len(each.data or b"") > room_bytes:
-            opened[access] = replace(each, data=None)
+            opened[access] = each._replace(data=None)
         else:
             opened[access] = each
             room_bytes -= len(each.data or b"")

@@ -2,6 +2,8 @@
 
 The ledger has decided before, by what every member knows. The holder knows more, and can only be stricter.
 
+* The rules read nothing about a record but its ``RecordReleasePolicy``. Reads and searches give them only that of its
+  class (``ledger.views.classes``). So a new rule needs a new field there, which then tells classes apart.
 * Every request passes the same ``_RULES`` in the same order. The first rule that refuses gives the code.
 * The patient's choices come before the hospital's holds. A hold is reported as a gap, and a gap must not reveal a
   record that she has excluded.
@@ -30,6 +32,7 @@ reader learns beside content follows from the same facts (``people.reader_rights
 import dataclasses
 from collections.abc import Callable, Iterable, Sequence
 from itertools import starmap
+from typing import override
 
 from msgspec.structs import replace
 
@@ -57,13 +60,13 @@ from node.ledger.contracts.entries import (
     PEOPLE,
     AccessEntry,
     Practitioner,
-    RecordEntry,
     are_same_member,
     is_member_or_successor,
 )
 from node.ledger.contracts.policy import PolicyRequest, RecordFacts
 from node.ledger.contracts.record_state import load_versions
 from node.ledger.views.access import PractitionerChartRights
+from node.ledger.views.classes import RecordClass
 from node.settings.config import ProtectionPolicy, Step
 
 RELEASED = ""
@@ -84,12 +87,10 @@ SILENT = frozenset({DENIED, MISFILED, ERASED, RAW_MESSAGE})
 NOT_FOR_STUDIES = "study.no_view"
 
 
-@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class RecordReleasePolicy:
-    """Decides who may get one record. Its methods do no I/O, and return a refusal code or ``RELEASED``.
+class RecordReleasePolicy(RecordClass, frozen=True, kw_only=True):
+    """Decides who may get a record, or a class. Its methods do no I/O, and return a refusal code or ``RELEASED``.
 
     Attributes:
-        facts: all its categories, days, labels, wholes and parts. The ledger knows fewer.
         closed: the code of the reason why nobody gets it, as ``_closed_to_everybody`` lists them.
         objected_ms: when the patient has opted out of sharing this chart.
         protection: what opens it beside a consent: any ground (``open``), only an ``emergency``, or none (``closed``).
@@ -103,7 +104,6 @@ class RecordReleasePolicy:
         allergies: if it says "no known allergy", the person's allergies with their charts. Only ids and days count.
         told_tags: for each related chart whose hidden topics are known, the tags there of those that it is about.
         is_for_patient_only: she has erased something that it repeats, but a law retains it.
-        through_originals: if it was converted from documents or messages, its facts as each of them widens them.
         is_text: it is a letter, a narrative or an excerpt that was converted from such an original.
         is_original: it is a C-CDA document or an HL7 v2 message.
         closed_to_others: the code of the reason why only the patient and the custodian's staff get it.
@@ -112,15 +112,13 @@ class RecordReleasePolicy:
         lapsed, unended: the patient's rules whose periods the ledger misjudges (``release_requests``).
     """
 
-    record: bytes
-    entry: RecordEntry
     facts: RecordFacts
     closed: str = ""
     objected_ms: int | None = None
     protection: ProtectionPolicy = "open"
     step: Step = "nothing"
     is_plain_allergy: bool = False
-    related_charts: RelatedCharts = dataclasses.field(default_factory=RelatedCharts)
+    related_charts: RelatedCharts = RelatedCharts()
     is_sensitive: bool = False
     told_tags: tuple[tuple[bytes, tuple[bytes, ...]], ...] = ()
     is_in_doubt: bool = False
@@ -128,7 +126,6 @@ class RecordReleasePolicy:
     is_copy: bool = False
     allergies: tuple[tuple[bytes, RecordFacts], ...] = ()
     is_for_patient_only: bool = False
-    through_originals: tuple[RecordFacts, ...] = ()
     is_text: bool = False
     is_original: bool = False
     closed_to_others: str = ""
@@ -136,6 +133,16 @@ class RecordReleasePolicy:
     frozen_account: bytes | None = None
     lapsed: frozenset[bytes] = frozenset()
     unended: tuple[tuple[bytes, int], ...] = ()
+
+    @property
+    @override
+    def charts(self) -> tuple[bytes, ...]:
+        return self.entry.patient, *self.related_charts.linked, *self.related_charts.possible
+
+    @property
+    @override
+    def needs_own_id(self) -> bool:
+        return bool(self.related_charts.moved)
 
     def for_permit(self, state: StateReader, permit: AccessEntry, time_ms: int) -> str:
         """Decide about a valid permit: of the patient, a delegate, a practitioner or a study."""
@@ -181,7 +188,7 @@ class RecordReleasePolicy:
         if code and self.through_originals:
             # Some facts have all categories of their original. A study that covers fewer must learn of the gap.
             narrowed = tuple(replace(facts, categories=self.facts.categories) for facts in self.through_originals)
-            return dataclasses.replace(self, through_originals=narrowed)._decide(request) or DERIVED
+            return replace(self, through_originals=narrowed)._decide(request) or DERIVED
         return code
 
     def for_staff_of(self, state: StateReader, member: str) -> str:
@@ -192,14 +199,30 @@ class RecordReleasePolicy:
 
     def as_sensitive(self) -> RecordReleasePolicy:
         """Return the policy that the record would have with an unknown sensitive label."""
-        return dataclasses.replace(self, is_sensitive=True, told_tags=())
+        return replace(self, is_sensitive=True, told_tags=())
+
+    def of_group(self, registered: RecordFacts) -> RecordReleasePolicy:
+        """Return what a chart's records with the same categories, labels and days share. Each can only be stricter.
+
+        ``registered`` are its facts without what its own conversion adds, such as an X-ray report in its text.
+        """
+        return RecordReleasePolicy(
+            record=self.record,
+            entry=self.entry,
+            facts=replace(registered, together=(), doubtful=()),
+            objected_ms=self.objected_ms,
+            protection=self.protection,
+            related_charts=self.related_charts,
+            lapsed=self.lapsed,
+            unended=self.unended,
+        )
 
     def _decide(self, request: ReleaseRequest) -> str:
         if self.lapsed or self.unended:
             request = dataclasses.replace(request, lapsed=self.lapsed, unended=self.unended)
         if self.through_originals:
             # A reader of one original may read the facts that it states.
-            policies = [dataclasses.replace(self, facts=facts) for facts in self.through_originals]
+            policies = [replace(self, facts=facts) for facts in self.through_originals]
         else:
             policies = [self]
         codes = [_first_refusal(_RULES, policy, request) for policy in policies]
@@ -345,7 +368,7 @@ def _chart_in_doubt(policy: RecordReleasePolicy, request: ReleaseRequest) -> str
     """If she may have opted out, all her records are in doubt. If only the form is unknown, her allergies are not."""
     if policy.step == "nothing" or (policy.step == "in doubt" and policy.is_plain_allergy):
         return RELEASED
-    return _in_doubt(dataclasses.replace(policy, is_in_doubt=True), request)
+    return _in_doubt(replace(policy, is_in_doubt=True), request)
 
 
 def _in_doubt(policy: RecordReleasePolicy, request: ReleaseRequest) -> str:
@@ -438,7 +461,7 @@ def _hides_a_topic_from(request: ReleaseRequest, policy: RecordReleasePolicy) ->
         # A study needs even an incidental category in its plan, so only her exclusions are asked about genetics.
         if any(is_excluded(policy.entry, supposed.facts) for is_excluded in request.exclusion_tests(policy.facts)):
             return True
-        supposed = dataclasses.replace(supposed, facts=replace(policy.facts, marks=(HIDDEN_MARK,)))
+        supposed = replace(supposed, facts=replace(policy.facts, marks=(HIDDEN_MARK,)))
     return bool(_first_refusal((_not_permitted, _excluded_in_another_chart), supposed, request))
 
 
@@ -452,7 +475,7 @@ def _with_every_topic(policy: RecordReleasePolicy) -> RecordReleasePolicy:
         categories=(*facts.categories, *unstated),
         incidental=(*facts.incidental, *unstated),
     )
-    return dataclasses.replace(policy.as_sensitive(), facts=about_anything)
+    return replace(policy.as_sensitive(), facts=about_anything)
 
 
 def _after_opt_out(policy: RecordReleasePolicy, request: ReleaseRequest) -> ReleaseRequest:

@@ -31,12 +31,12 @@ from node.hospital.member.threads import in_thread
 from node.hospital.people.reader_rights import ReaderRights, UnlistedCause
 from node.hospital.records.release.derived_release import ERASED
 from node.hospital.records.release.policy_factory import ReleasePolicyFactory
-from node.hospital.records.release.release_classes import cached_release_refusal_code
 from node.hospital.records.release.release_policy import (
     DENIED,
     IN_DOUBT,
     MISFILED,
     NOT_RELEASED,
+    RecordReleasePolicy,
     refusal_for_reader,
 )
 from node.hospital.records.search.chart_refusals import ChartRefusals
@@ -53,9 +53,9 @@ from node.ledger.contracts.entries import (
     is_member_or_successor,
     latest_successor_or_self,
 )
-from node.ledger.contracts.record_classes import AccessDecisionCache
 from node.ledger.contracts.record_state import require_record
 from node.ledger.contracts.signers import may_read_as_patient_or_delegate
+from node.ledger.views.classes import RecordClasses
 
 RECORDS_MAX = 1024
 TIMEOUT_S = 3.0
@@ -282,17 +282,14 @@ class UnlistedRecords:
             return find_withheld_types(self._context, self._held.derivations, self._index, in_doubt)
 
     def _own_hidden(self, request: UnlistedRequest) -> tuple[bytes, ...]:
-        state = self._context.state
-        now_s = self._context.now_s()
         policies = self._release_policies.for_request()
         facts_of = self._held.facts_reader().facts_of
-        codes = AccessDecisionCache[str](state, request.reader, request.patient, now_s, is_holder=True)
+        classes = RecordClasses(self._context.state, self._context.now_ms())
+        about = (classes.state, request.reader, classes.time_ms // 1000)
 
         def is_hidden(record: bytes) -> bool:
             policy = policies.of_record(record, facts_of(record))
-            code = cached_release_refusal_code(
-                codes, policy, partial(policy.for_delegate, state, request.reader, now_s)
-            )
+            code = classes.decide(request.reader, RecordReleasePolicy.for_delegate, policy, *about)
             return code in (DENIED, IN_DOUBT, ERASED) and not self._stays_listed(record, code)
 
         with self._held.data_keys.store.cached_reads():

@@ -106,7 +106,7 @@ async def test_the_list_and_the_overview_have_just_what_can_be_read(town, close)
 
 
 @pytest.mark.parametrize("hospital", ["north", "south"])
-async def test_deciding_by_classes_refuses_just_what_deciding_each_record_does(town, hospital):
+async def test_deciding_by_groups_refuses_just_what_deciding_each_record_does(town, hospital):
     town.chain.enrol(reader := Actor("reader"), hospital)
     town.chain.grant(PIA, provision(members=("north",), purposes=("TREAT",)))
     messages = [await town.ingest(panel(day)) for day in (203, 630, 701, 702, 703)]
@@ -155,7 +155,7 @@ async def test_a_letter_with_an_excluded_x_ray_report_hides_no_other_letter(town
         north.context, north.held_records, north.release_policies.for_request(), PIA.key, SAM.key
     )
 
-    assert (decisions.refusal_of(closed), decisions.refusal_of_class(closed)) == ("consent.denied", "")
+    assert (decisions.refusal_of(closed), decisions.refusal_of_group(closed)) == ("consent.denied", "")
     for query in ({}, {"overview": "summary"}):
         listed = {IdKind.RECORD.parse(each["record"]) for each in (await town.listed(**query))["records"]}
         assert listed & {closed, other} == {other}

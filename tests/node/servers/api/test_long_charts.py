@@ -17,7 +17,7 @@ from node.hospital.records.release.policy_factory import ReleasePolicyFactory
 from node.hospital.records.search import search_heap
 from node.hospital.records.store import chart_groups
 from node.hospital.vault.store import CustodyStore
-from node.ledger.contracts.record_classes import AccessDecisionCache
+from node.ledger.views.classes import RecordClasses
 from tests.support.api_server import services_of
 from tests.support.clinical_files import ccd, cda_allergy, oru
 from tests.support.converting_town import converting_town
@@ -73,7 +73,7 @@ def counting_work():
 
     with (
         counted(CustodyStore, "_row"),
-        counted(AccessDecisionCache, "decide"),
+        counted(RecordClasses, "decide"),
         counted(ReleasePolicyFactory, "_of_record"),
         counted(chart_groups, "load_holders"),
         counted(search_heap, "_position"),

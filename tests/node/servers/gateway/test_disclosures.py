@@ -3,6 +3,7 @@
 import json
 from collections.abc import Awaitable, Callable
 from functools import partial
+from inspect import isawaitable
 from typing import Any
 
 import httpx
@@ -11,12 +12,14 @@ import trio
 from msgspec.structs import replace
 
 from caretrace.protocol.access import GROUNDS_MAX, DiscloseRecords
-from caretrace.protocol.consent import Grant, Revoke
+from caretrace.protocol.consent import Exclude, Grant, Period, Revoke
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.record import HoldRecord
 from node.hospital.member.batching import run_both
 from node.hospital.member.custodian import PeerUnreachableError, ReleaseRefusedError
+from node.hospital.people.mrn_index import ChangeAttribution
+from node.hospital.records.release.policy_loader import PolicyLoader
 from node.hospital.records.release.read_messages import DisclosedContent, DisclosureRequest, DisclosureResponse
 from node.hospital.records.release.release_policy import RecordReleasePolicy
 from node.hospital.vault.vault import blob_row_name
@@ -25,9 +28,13 @@ from tests.support.fhir_gateways import LABORATORY, PIA, code_of, observation
 from tests.support.fixtures.read_and_ingest_cost_fixtures import OF_SOUTH, SEARCH, blocks_after, file, login, until
 from tests.support.json_views import audit
 from tests.support.live_node import LiveChain
+from tests.support.patience import PATIENCE_S
+from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 
 pytestmark = pytest.mark.parametrize("chain", [6], indirect=True)
+OTTO = Actor("otto")
+DOUBT = ChangeAttribution(0, "Carla", "doubt")
 
 
 @pytest.fixture
@@ -61,7 +68,8 @@ async def while_pending(chain: LiveChain, read: Callable[[], Awaitable[Any]], ac
         pending = chain.held
         chain.held = []
         chain.is_holding = False
-        act()
+        if isawaitable(acting := act()):
+            await acting
         chain.order(*pending)
 
     chain.is_holding = True
@@ -117,26 +125,115 @@ async def test_the_trail_shows_a_read_that_the_ledger_or_the_holder_refuses(name
     assert [(each["code"], each["served"]) for each in reads_in(chain)] == [("consent.denied", None), ("ok", False)]
 
 
-@pytest.mark.parametrize("change", ["revocation before the block", "pending revocation", "wrong chart"])
-async def test_no_key_leaves_after_a_change_during_the_commit(names, south, chain, nodes, monkeypatch, change) -> None:
+@pytest.mark.parametrize("change", ["revocation before the block", "pending revocation", "wrong chart", "freeze"])
+async def test_no_key_leaves_after_a_change_during_the_commit(names, south, chain, nodes, change) -> None:
     consent = chain.grant(PIA, OF_SOUTH)
     get = await login(south)
     north = nodes["north"]
 
-    def mark_as_misfiled() -> None:
-        monkeypatch.setattr(north.chart_holds, "is_misfiled", lambda _: True)
-        north.store.change({blob_row_name(bytes(16)): b"any write"})
+    async def mark_as_misfiled() -> None:
+        for name in names:
+            await north.chart_holds.mark_misfiled([record_of(name)], 1, None)
 
     act = {
         "revocation before the block": partial(chain.revoke, PIA, consent),
         "pending revocation": lambda: chain.held.append(chain.sign("consent.revoke", Revoke(consent), [PIA])),
         "wrong chart": mark_as_misfiled,
+        "freeze": partial(north.chart_holds.freeze, PIA.key, DOUBT),
     }[change]
 
     page = await while_pending(chain, partial(get, SEARCH), act)
 
     assert (matches_in(page), page.status_code < 500) == ([], True)
     assert bool(served_in(chain)) is (change != "revocation before the block")
+
+
+@pytest.mark.parametrize("is_committed", [False, True])
+@pytest.mark.parametrize("criterion", ["id", "day"])
+async def test_an_exclusion_during_the_commit_withholds_only_its_record(
+    names, south, chain, criterion, is_committed
+) -> None:
+    chain.grant(PIA, OF_SOUTH)
+    get = await login(south)
+    criteria = {"id": {"records": (record_of(names[1]),)}, "day": {"days": Period(1991_01_01, 1991_01_01)}}
+    exclusion = Exclude(provision("deny", **criteria[criterion]), emergency=False)
+    signed = chain.sign("consent.exclude", exclusion, [PIA])
+
+    async def exclude_after_the_disclosure() -> None:
+        await until(lambda: chain.held)
+        pending = chain.held
+        chain.held = [] if is_committed else [signed]
+        chain.is_holding = False
+        chain.order(*pending)
+        if is_committed:
+            chain.order(signed)
+
+    chain.is_holding = True
+    page, _ = await run_both(partial(get, SEARCH), exclude_after_the_disclosure)
+
+    assert matches_in(page) == sorted([names[0], names[2]])
+
+
+@pytest.mark.parametrize(("frozen", "loads", "found"), [(OTTO, 3, 3), (PIA, 6, 0)], ids=["another", "hers"])
+async def test_only_a_write_about_her_chart_has_the_policies_loaded_again(
+    names, south, chain, nodes, monkeypatch, frozen, loads, found
+) -> None:
+    chain.grant(PIA, OF_SOUTH)
+    chain.register(OTTO)
+    get = await login(south)
+    loaded = []
+    load = PolicyLoader.load
+    monkeypatch.setattr(PolicyLoader, "load", lambda *given: loaded.append(1) or load(*given))
+    freeze = partial(nodes["north"].chart_holds.freeze, frozen.key, DOUBT)
+
+    page = await while_pending(chain, partial(get, SEARCH), freeze)
+
+    assert (len(loaded), len(matches_in(page))) == (loads, found)
+
+
+async def test_the_pages_of_a_search_share_a_block_for_which_allergies_do_not_wait(
+    north, south, chain, nodes, monkeypatch
+) -> None:
+    monkeypatch.setattr("node.hospital.sso.disclosures.DISCLOSED_MAX", 10)
+    monkeypatch.setattr("node.hospital.records.release.disclosures.DISCLOSED_MAX", 10)
+    monkeypatch.setattr("node.hospital.member.batching.GATHER_GROUPS_S", PATIENCE_S)
+    patient = await north.create_patient("N-1")
+    names = await file(north, patient, range(25))
+    allergy = {"resourceType": "AllergyIntolerance", "patient": {"reference": f"Patient/{patient}"}}
+    await north.send(LABORATORY, "POST", "/AllergyIntolerance", json=allergy | {"code": {"text": "Latex"}})
+    chain.grant(PIA, OF_SOUTH)
+    get = await login(south)
+    opener = nodes["north"].key_release.opener
+    open_records = opener.open_records
+    arrived = []
+    has_allergies = trio.Event()
+
+    async def open_first_list_late(*given: Any) -> Any:
+        arrived.append(1)
+        if len(arrived) == 1:
+            await has_allergies.wait()
+        return await open_records(*given)
+
+    async def read_allergies() -> httpx.Response:
+        await until(lambda: len(arrived) == 3)
+        found = await get(SEARCH.replace("Observation", "AllergyIntolerance"))
+        has_allergies.set()
+        return found
+
+    monkeypatch.setattr(opener, "open_records", open_first_list_late)
+    submitted = []
+    commit = nodes["north"].key_release.servings.commit_envelope
+
+    def note_submission(envelope: bytes) -> Any:
+        submitted.append(has_allergies.is_set())
+        return commit(envelope)
+
+    monkeypatch.setattr(nodes["north"].key_release.servings, "commit_envelope", note_submission)
+
+    results, allergies = await run_both(partial(get, f"{SEARCH}&_count=200"), read_allergies)
+
+    assert (matches_in(results), len(matches_in(allergies))) == (sorted(names), 1)
+    assert submitted == [False, True, True, True]
 
 
 async def test_break_glass_access_is_disclosed_and_marked(names, south, chain) -> None:
