@@ -247,6 +247,7 @@ class ReadPermitService:
         permits = list[Permit]()
         refused = list[FailedRead]()
         new = dict[_PermitKey, RecordEntry]()
+        names = dict[_PermitKey, str]()
         for text in dict.fromkeys(request.records):
             record_id = parse_id_field(IdKind.RECORD, text, "records")
             wanted = _PermitKey(user.did, user.login.token_id, record_id, purpose, request.case)
@@ -258,6 +259,7 @@ class ReadPermitService:
                 permits.append(self._to_permit(*known, record))
             else:
                 new[wanted] = record
+                names[wanted] = IdKind.RECORD.id(record_id)
         with self._gathering.preparing():
             foreseen = await self._predict_decisions(user, new)
             if new and not any(each.emergency_id for each in foreseen.values()):
@@ -283,13 +285,10 @@ class ReadPermitService:
                 if is_denied and traces_refusals:
                     await self._trace(user, common, some, permits, refused)
         answered = {each.record for each in permits} | {each.record for each in refused} | disclosed.keys()
-        left = {IdKind.RECORD.id(wanted.record): each.code for wanted, each in foreseen.items()}
-        refused += (_refused(record, code) for record, code in left.items() if record not in answered)
+        refused += (_refused(name, foreseen[key].code) for key, name in names.items() if name not in answered)
         # The ledger records the refused reads of a late emergency, but only knows that it permits nothing.
         is_late = self._services.outage_log.late.is_late
-        reasons = {
-            IdKind.RECORD.id(key.record): code for key, (case, code) in foreseen.items() if case and is_late(case)
-        }
+        reasons = {names[key]: code for key, (case, code) in foreseen.items() if case and is_late(case)}
         refused = [
             _refused(each.record, reasons[each.record] or "consent.denied") if each.record in reasons else each
             for each in refused
@@ -320,10 +319,11 @@ class ReadPermitService:
         began_s = trio.current_time()
 
         def on_signed(sent: SentTransaction, records: Sequence[bytes]) -> None:
-            for place, record in enumerate(records):
-                pending = _PendingRequest(sent, disclosed_access_id(sent.tx_id, place), user.login.expires_s, answered)
-                for key in (keys[record], _of_session(user, keys[record])):
-                    self._assign(key, pending)
+            ends_s = user.login.expires_s
+            accesses = {keys[record]: disclosed_access_id(sent.tx_id, place) for place, record in enumerate(records)}
+            self._assign(
+                user, {key: _PendingRequest(sent, access, ends_s, answered) for key, access in accesses.items()}
+            )
 
         read = DisclosureReadOperation(
             services=self._services,
@@ -479,19 +479,25 @@ class ReadPermitService:
         sent = await self._sender.send(
             payload, [user.keys.signing], announce if is_announced and not is_group else None
         )
-        for place, each in enumerate(wanted):
-            for key in (each, _of_session(user, each)):
-                self._assign(key, _PendingRequest(sent, derived_id(sent.tx_id, place), user.login.expires_s))
+        accesses = {each: derived_id(sent.tx_id, place) for place, each in enumerate(wanted)}
+        self._assign(
+            user, {key: _PendingRequest(sent, access, user.login.expires_s) for key, access in accesses.items()}
+        )
         if is_announced and is_group:
             await announce(sent.envelope, is_group=True)
         return _SentBatch(sent, common, wanted)
 
-    def _assign(self, wanted: _PermitKey, pending: _PendingRequest) -> None:
-        """Let a login use the permit that a request gets."""
-        self._remember(self._pending_requests, wanted, pending)
-        self._remember(
-            self._of_logins, (wanted.token_id, pending.access), _UsablePermit(pending.access, pending.until_s)
-        )
+    def _assign(self, user: UserWithKeys, requests: Mapping[_PermitKey, _PendingRequest]) -> None:
+        """Let a login and its session use the permits that one transaction gets."""
+        self._let_use({**requests, **{_of_session(user, key): pending for key, pending in requests.items()}})
+
+    def _let_use(self, requests: Mapping[_PermitKey, _PendingRequest]) -> None:
+        permits = {
+            (key.token_id, pending.access): _UsablePermit(pending.access, pending.sent.until_s)
+            for key, pending in requests.items()
+        }
+        self._remember(self._pending_requests, requests)
+        self._remember(self._of_logins, permits)
 
     async def _inherit(
         self, user: UserWithKeys, wanted: _PermitKey, record: RecordEntry
@@ -513,7 +519,7 @@ class ReadPermitService:
         if consent is None or consent.uses is None:
             return None
         await in_thread(self._journal.record_login, user.login, self._now_s)
-        self._assign(wanted, pending)
+        self._let_use({wanted: pending})
         return known
 
     async def _collect_decisions(
@@ -539,11 +545,15 @@ class ReadPermitService:
             permits.append(replace(self._to_permit(each.access, entry, record), is_new=True))
         refused += (_refused(IdKind.RECORD.id(denied.record), denied.code, outcome.id) for denied in decided.refused)
 
-    def _remember[K, V: ("_PendingRequest", "_UsablePermit")](self, known: OrderedDict[K, V], key: K, value: V) -> None:
-        """Remember a request for about an hour."""
-        known[key] = value
-        known.move_to_end(key)
-        while known and next(iter(known.values())).until_s <= self._now_s - HOUR_S:
+    def _remember[K, V: ("_PendingRequest", "_UsablePermit")](
+        self, known: OrderedDict[K, V], new: Mapping[K, V]
+    ) -> None:
+        """Remember requests for about an hour."""
+        for key, value in new.items():
+            known[key] = value
+            known.move_to_end(key)
+        oldest_s = self._now_s - HOUR_S
+        while known and next(iter(known.values())).until_s <= oldest_s:
             known.popitem(last=False)
 
     def _valid_permit(self, wanted: _PermitKey, record: RecordEntry) -> tuple[bytes, AccessEntry] | None:
@@ -624,7 +634,8 @@ class ReadPermitService:
                     continue
                 if record not in new:
                     await self._take_over(user, access)
-                self._remember(self._of_logins, (token, access), _UsablePermit(new.get(record, access), self._now_s))
+                renewed = _UsablePermit(new.get(record, access), self._now_s)
+                self._remember(self._of_logins, {(token, access): renewed})
                 found[access] = IdKind.ACCESS.id(new.get(record, access))
         return found
 
@@ -812,7 +823,8 @@ def purpose_of_read(user: UserWithKeys, requested: str) -> str:
 
 def _of_session(user: UserWithKeys, wanted: _PermitKey) -> _PermitKey:
     """Return the key that all tokens of one login share: they have the same client and ``auth_time``."""
-    return wanted._replace(token_id=f"session {user.login.client} {user.login.logged_in_s}")
+    session = f"session {user.login.client} {user.login.logged_in_s}"
+    return _PermitKey(wanted.did, session, wanted.record, wanted.purpose, wanted.emergency_id)
 
 
 def _refused(record: str, code: str, transaction: bytes | None = None) -> FailedRead:

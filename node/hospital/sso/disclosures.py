@@ -96,8 +96,9 @@ class DisclosureReadOperation:
     async def _read(self, records: Sequence[bytes]) -> None:
         state = self.services.ledger.state
         held_by = defaultdict[tuple[str, ...], list[bytes]](list)
+        now_s = self.services.context.now_s()
         for record in records:
-            held_by[self._holders_of(record)].append(record)
+            held_by[self._holders_of(record, now_s)].append(record)
         decisions_max = max_decisions_per_transaction(state, self.patient, self.user.did, self.user.person.member)
         page_length = max(1, min(decisions_max, DISCLOSED_MAX))
         jobs = []
@@ -107,12 +108,13 @@ class DisclosureReadOperation:
                 jobs.append(partial(self._ask_holders, holders, page))
         await run_concurrently(jobs)
 
-    def _holders_of(self, record: bytes) -> tuple[str, ...]:
+    def _holders_of(self, record: bytes, now_s: int) -> tuple[str, ...]:
         context = self.services.context
-        if legal_hold_access_end_s(context.state, record, self.user.person, self.purpose, context.now_s()) is not None:
+        state = context.state
+        if legal_hold_access_end_s(state, record, self.user.person, self.purpose, now_s) is not None:
             return (context.member,)  # For a legal claim, a hospital reads only its own copy.
-        entry = require_record(context.state, record)
-        holders = members_with_valid_copy(context.state, record, load_holders(context.state, record, entry))
+        entry = require_record(state, record)
+        holders = members_with_valid_copy(state, record, load_holders(state, record, entry))
         return holders or (entry.custodian,)
 
     async def _ask_holders(self, holders: Sequence[str], records: Sequence[bytes]) -> None:

@@ -748,9 +748,10 @@ class PractitionerChartRights:
 
     def is_counted(self, record_id: bytes) -> bool:
         """Whether a read of one of the patient's records may count against the limits of a consent."""
-        limited = {name for name, entry in self._consents if has_usage_limits(entry)}
+        if not (limited := {name for name, entry in self._consents if has_usage_limits(entry)}):
+            return False
         requests = (replace(self._about(record_id), purpose=purpose) for purpose in self._purposes)
-        return bool(limited) and any(evaluate_consents(self._consents, each).consent in limited for each in requests)
+        return any(evaluate_consents(self._consents, each).consent in limited for each in requests)
 
     def _about(self, record_id: bytes) -> PolicyRequest:
         record = RECORDS.get(self._state, record_id)

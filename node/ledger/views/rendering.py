@@ -4,7 +4,7 @@ import sys
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterator
 from datetime import UTC, datetime, timedelta
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, Protocol, overload
 
 import msgspec
@@ -55,6 +55,7 @@ _LISTED = {
 _NESTED = frozenset({"participants", "permitted", "refused", "reads", "grounds"})
 
 
+@lru_cache(maxsize=256)  # The records of one block have the same time.
 def format_time_ms(time_ms: int) -> str:
     """Format a time in milliseconds since 1970 as RFC 3339 UTC, at most the end of the year 9999."""
     moment = _EPOCH + timedelta(milliseconds=min(time_ms, _LAST_S * 1000))
