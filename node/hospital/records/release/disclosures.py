@@ -3,15 +3,15 @@
 * This member signs only a list of which it would release every record. Otherwise it names the records that it
   withholds, and the reader signs the rest. So a withheld record does not count as read, and spends no use of a consent.
 * Keys leave only after the commit, and after each record has been checked again.
-* Lists that arrive together share a block. A reader's full pages take that reader's short lists along. But other short
-  lists, and all that have an allergy, wait only for each other. An emergency waits for none.
+* Lists that arrive together share a block. Full pages wait for each other, and so do short lists. A short list joins
+  the pages if its reader has one. But no list with an allergy waits for a page, and an emergency waits for nothing.
 * A signed list releases its keys once.
 * A request of an outage takes the same steps, and ``outage`` gives it its trace.
 """
 
 import logging
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from functools import partial
 
 from caretrace.keys.encryption import seal_disclosed_keys
@@ -152,13 +152,16 @@ class DisclosureService:
         # The records are checked as if the ledger had their permits already.
         draft = StateOverlay(state)
         draft.apply(expected.permit_writes())
-        gathering = self._pages if self._belongs_to_pages(reader_key, event.records) else self._short_lists
+        has_allergy = any(require_record(state, each).category == "allergy" for each in event.records)
+        is_full = len(records) == DISCLOSED_MAX
+        joins_pages = DISCLOSED_MAX in self._lengths_requested_by(reader_key) and not has_allergy
+        gathering = self._pages if is_full or joins_pages else self._short_lists
         with gathering.preparing():
             opened = await self._releases.opener.open_records(peer, records, draft, room_bytes)
             if opened.withheld:
                 return _unsigned_response(_withheld_records(opened, records))
             is_emergency = event.case is not None
-            if not is_emergency:
+            if not is_emergency and not (is_full and has_allergy):
                 await gathering.wait(sum(self._lengths_requested_by(reader_key)))
         if transaction.body.chain_id == self.outage_log.chain_id:
             committed: Disclosure | None = await self.outage_log.trace_read(transaction)
@@ -170,14 +173,6 @@ class DisclosureService:
         assert committed is not None, "the read has its trace"
         opened = await self._releases.opener.check_again(peer, opened, committed.permit_writes())
         return self._release(committed, records, opened)
-
-    def _belongs_to_pages(self, reader_key: bytes, records: Sequence[bytes]) -> bool:
-        """Tell whether a list may wait until full pages are opened."""
-        if len(records) == DISCLOSED_MAX:
-            return True
-        if DISCLOSED_MAX not in self._lengths_requested_by(reader_key):
-            return False
-        return all(require_record(self._context.state, each).category != "allergy" for each in records)
 
     def _lengths_requested_by(self, reader_key: bytes) -> list[int]:
         """Return the lengths of the lists that a reader waits for."""

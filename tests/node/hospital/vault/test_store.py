@@ -15,7 +15,7 @@ import pytest
 from node.hospital.vault import store as store_module
 from node.hospital.vault.errors import RowDamagedError, StoreMismatchError, VaultError, VaultUnreachableError
 from node.hospital.vault.rows import RowKeyFile, shared_lock
-from node.hospital.vault.store import CustodyStore, ErasableRows
+from node.hospital.vault.store import CustodyStore, ErasableRows, RowsRead
 from tests.support.crash_points import killed_at_step
 from tests.support.full_disk import files_no_larger_than, refusing_writes
 from tests.support.store_damage import damage_row, files_with, key_of, store_in
@@ -68,6 +68,33 @@ def test_a_cached_lookup_is_repeated_only_for_a_watch_a_transaction_or_a_write(s
 
         assert store.look_up_once(read, b"pia") == b"new"
         assert [watch.has_changed for watch in watches] == [True]
+
+
+@pytest.mark.parametrize(
+    ("write", "has_changed"),
+    [
+        (lambda store: store.change({name(0): b"new"}), True),
+        (lambda store: store.erase(name(0)), True),
+        (lambda store: store.add({name(1): b"was missing"}), True),
+        (lambda store: store.change({name(2): b"another"}), False),
+        (lambda store: store.erase(name(2)), False),
+        (lambda store: store.set_metadata("cursor", 1), False),
+    ],
+)
+def test_a_request_learns_only_of_writes_to_the_rows_that_it_has_read(
+    store: CustodyStore, write: Callable[[CustodyStore], None], *, has_changed: bool
+) -> None:
+    store.add({name(0): b"old", name(2): b"old"})
+    by_name = RowsRead()
+    by_list = RowsRead()
+    with store.noting_reads(by_name):
+        assert (store.get(name(0)), store.get(name(1))) == (b"old", None)
+    with store.noting_reads(by_list):
+        assert not [*store.items("mail")]
+
+    write(store)
+
+    assert (by_name.has_changed, by_list.has_changed) == (has_changed, True)
 
 
 def test_nested_cached_reads_last_until_the_outer_ones_end(store: CustodyStore) -> None:
