@@ -12,6 +12,7 @@ from tempfile import TemporaryDirectory
 from caretrace.protocol.versions import RELEASED
 from tests.support.browser import Browser, browsing
 from tests.support.desk_page import add_person
+from tests.support.fixtures.pages_in_a_browser_fixtures import NAMED
 from tests.support.patience import until
 from tests.support.pilot_pages import ENTER, open_chart_at_south
 from tests.support.running_network import running_network
@@ -55,6 +56,7 @@ def as_patient(browser: Browser, door: str) -> None:
     browser.resize(*PHONE)
     browser.open(door)
     browser.see("[data-news=recall]")
+    browser.see(NAMED)
     take(browser, "home", *PHONE)
     browser.press("nav a", "Activity")
     checked = browser.see("#checked", "CareTrace log verified")

@@ -151,7 +151,7 @@ def dispense_by_mrn_and_contact_a_patient(pc: Browser, doors: Doors) -> None:
     pc.write("#find-recipient [name=text]", "ives dummett")
     pc.write("#find-recipient input:not([name=text])", "3.6.1961")
     pc.press("#find-recipient button")
-    pc.see("main", "Ives Dummett, born")
+    pc.see("#recipient", "born June 3, 1961")
     pc.open(doors["pharmacist"])
     pc.press("#sample-packs button", "sample pack")
     pc.see("#no-recipient")

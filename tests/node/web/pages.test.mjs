@@ -362,6 +362,15 @@ test('the first page names who has access, and what was added this week', async 
   assert.match((await home({})).wording, /No record was added.*You share with nobody/);
 });
 
+test('the first page has a letter that is older than the many records that were made from it', async () => {
+  const added = (record, category) => ({ record, category, time: new Date().toISOString(), tags: ['t-1'] });
+  const results = { records: Array.from({ length: 50 }, (_, i) => added(`r-${i}`, 'laboratory')), next: 'older' };
+
+  const drawing = await home({ '/v1/records': (query) => (query.get('before') === 'older' ? { records: [added('r-letter', 'document')] } : results) });
+
+  assert.deepEqual(drawing.all('#new a').map(({ wording }) => wording), ['Letters and documents', 'Laboratory results']);
+});
+
 const excluding = (what, status = 'active') => [{ kind: 'exclusion', status, provision: { ...PROVISION, ...what } }];
 for (const [what, about, rules, isNamed] of [
   ['an ordinary result', {}, [], true],

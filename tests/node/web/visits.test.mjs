@@ -1,7 +1,7 @@
 // How a patient's accesses become people, days and teams.
 import assert from 'node:assert/strict';
 import test from 'node:test';
-import { hasTyped, lookersOf, newestFirst, summarized, visitsOf, withProved, withTeams } from '../../../node/web/pages/activity/visits.js';
+import { hasTyped, isEmergencyRead, lookersOf, newestFirst, summarized, visitsOf, withProved, withTeams } from '../../../node/web/pages/activity/visits.js';
 
 const PIA = 'did:key:pia';
 const at = (day, hour, minute = 0) => new Date(2026, 4, day, hour, minute).toISOString();
@@ -32,6 +32,14 @@ test('a day without a look ends a stay, and each hospital has its own', () => {
 test('two people are no team, and a failed attempt is never folded into one', () => {
   assert.deepEqual(cardsOf(stay(1).slice(2)).sort(), ['B', 'B', 'C', 'C']);
   assert.deepEqual(cardsOf([...stay(1), logged('A', at(1, 12), { outcome: 'refused' })]), ['A', 'A+B+C']);
+});
+
+test('a record that is opened again in an emergency does not join the reads of a consent', () => {
+  const [usual, urgent] = [{ purpose: 'TREAT' }, { purpose: 'ETREAT' }];
+  const again = (hour, more) => read('did:ito', at(1, hour), { origin: 'repeat', state: undefined, ...more });
+  const lines = [again(12, urgent), read('did:ito', at(1, 11), { emergency: true, ...urgent }), again(10, usual), read('did:ito', at(1, 9), usual)];
+
+  assert.deepEqual(visitsOf(lines, PIA).map((visit) => [isEmergencyRead(visit), visit.lines.length]), [[true, 2], [false, 2]]);
 });
 
 test('a name is found in any order, letter case and with or without accents', () => {

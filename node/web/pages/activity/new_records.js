@@ -12,10 +12,13 @@ import { newestFirst } from './visits.js';
 /** @typedef {import('./visits.js').Line} Line */
 
 const RECORDS_ASKED = 50;
+// A letter is older than the many records that are made from it. So a busy week gets a second, longer page.
+const RECORDS_OF_BUSY_WEEK = 500;
 const TITLES_SHOWN = 2;
-// A record is in the first that has its kind. So many are `opened` for their titles: a letter or a scan may be large.
+// A record is in the first that has its kind. So many are `opened` for their titles: a letter or a scan may be large,
+// and a converted letter is two records.
 const GROUPS = [
-  { page: 'notes', icon: 'mail', kind: 'document', opened: 3 },
+  { page: 'notes', icon: 'mail', kind: 'document', opened: 6 },
   { page: 'results', icon: 'study', kind: 'laboratory', opened: RECORDS_ASKED },
   { page: 'results', icon: 'folder', kind: 'imaging', opened: 0 },
 ];
@@ -40,10 +43,15 @@ const toOpen = ({ opened, records }) => records.filter((record) => !record.waits
  * @returns {Promise<Line[]>}
  */
 export async function fetchAdded({ me }, charts) {
-  /** @type {{ records: Line[] }[]} */
-  const lists = await Promise.all(charts.map((chart) => get(me, '/v1/records', { patient: chart, limit: RECORDS_ASKED })));
-  return lists.flatMap(({ records }) => records).sort(newestFirst)
-    .filter(({ time, erasure, entered_in_error: isWrong }) => Date.parse(time) > nowS() * 1000 - WEEK_MS && !erasure && !isWrong)
+  const isOfWeek = (/** @type {Line} */ { time }) => Date.parse(time) > nowS() * 1000 - WEEK_MS;
+  /** @type {(patient: string) => Promise<Line[]>} */
+  async function newestOf(patient) {
+    const { records, next } = await get(me, '/v1/records', { patient, limit: RECORDS_ASKED });
+    if (!next || !records.every(isOfWeek)) return records;
+    return [...records, ...(await get(me, '/v1/records', { patient, limit: RECORDS_OF_BUSY_WEEK, before: next })).records];
+  }
+  return (await Promise.all(charts.map(newestOf))).flat().sort(newestFirst)
+    .filter((record) => isOfWeek(record) && !record.erasure && !record.entered_in_error)
     .filter(({ record, newest = record }) => newest === record);
 }
 

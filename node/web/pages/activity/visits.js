@@ -123,11 +123,22 @@ export function groupsOf(all, keyOf) {
  * @returns {Visit[]}
  */
 export function visitsOf(lines, patient) {
-  const visits = lines.map((line) => {
+  const visits = withEmergencyRepeats(lines).map((line) => {
     const first = line.same ?? line;
     return { came: cameOf(line, patient) ?? '', who: whoOf(first), dayMs: dayOf(first.time), first, lines: [line] };
   });
   return groupsOf(visits.filter(({ came }) => came), (visit) => `${visit.dayMs} ${visit.who} ${visit.came} ${isEmergencyRead(visit)}`).map(joined);
+}
+
+/**
+ * A hospital's log names no emergency when a record is opened again, and a consent may have an emergency's purpose too.
+ * @param {Line[]} lines
+ * @returns {Line[]}
+ */
+function withEmergencyRepeats(lines) {
+  const keyOf = (/** @type {Line} */ { actor, record, purpose }) => `${actor} ${record} ${purpose}`;
+  const inEmergency = new Set(lines.filter(({ emergency }) => emergency).map(keyOf));
+  return lines.map((line) => (line.origin === 'repeat' && inEmergency.has(keyOf(line)) ? { ...line, emergency: true } : line));
 }
 
 /**
