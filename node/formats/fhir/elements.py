@@ -27,7 +27,6 @@ from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from functools import cache, lru_cache
-from itertools import islice
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -531,8 +530,15 @@ class _ElementDefinition(NamedTuple):
 
 
 class _Type(NamedTuple):
+    """``required`` has the names under which each such group may stand. In ``texts``, any single text is valid."""
+
     elements: Mapping[str, _ElementDefinition]
-    required: frozenset[str]
+    required: Mapping[str, frozenset[str]]
+    texts: frozenset[str]
+
+
+_Fault = tuple[type[FhirError], str, str]
+"""The class of an error, its path below the value that was checked, and its text. So valid values need no paths."""
 
 
 @cache
@@ -547,16 +553,21 @@ def type_definition_of(name: str) -> _Type | None:
     if name not in definitions.types:
         return None
     elements = dict[str, _ElementDefinition]()
-    required = set[str]()
+    required = dict[str, frozenset[str]]()
+    texts = set[str]()
     for group, described in definitions.types[name].items():
         size, types, *codes = described.split(" ")
+        allowed = definitions.codes[codes[0]] if codes else frozenset[str]()
+        forms = {group.replace("[x]", each[0].upper() + each[1:]): each for each in types.split("|")}
+        elements |= {form: _ElementDefinition(group, each, size.endswith("*"), allowed) for form, each in forms.items()}
         if size.startswith("1"):
-            required.add(group)
-        for each in types.split("|"):
-            element = group.replace("[x]", each[0].upper() + each[1:])
-            allowed = definitions.codes[codes[0]] if codes else frozenset[str]()
-            elements[element] = _ElementDefinition(group, each, size.endswith("*"), allowed)
-    return _Type(elements, frozenset(required))
+            required[group] = frozenset(prefix + form for form in forms for prefix in ("", "_"))
+        is_text = types not in definitions.types and types not in ("Resource", *_KINDS, *_DATES)
+        if is_text and group in forms and not size.endswith("*") and not codes:
+            texts.add(group)
+    if name in R4_TYPES:
+        texts.add("resourceType")
+    return _Type(elements, dict(sorted(required.items())), frozenset(texts))
 
 
 def element_type(parent: str, name: str) -> tuple[str, bool] | None:
@@ -592,59 +603,73 @@ def find_validation_errors(resource: Mapping[str, Any], path: str = "") -> list[
 
     After ``FAULTS_MAX`` faults, the rest is not checked: a list of the wrong type may have millions of items.
     """
-    return list(islice(_faults(resource, "Resource", path or str(resource.get("resourceType"))), FAULTS_MAX))
+    faults = _faults(resource, "Resource")[:FAULTS_MAX]
+    return [error(INVALID, f"{path or resource.get('resourceType')}{below}", text) for error, below, text in faults]
 
 
-def _faults(value: Any, name: str, path: str) -> Iterator[FhirError]:
+def _faults(value: Any, name: str) -> list[_Fault]:
     """Find what is wrong with a value of a type."""
     if name == "Resource":
         name = str(value.get("resourceType")) if isinstance(value, dict) else ""
         if name not in R4_TYPES:
-            yield FhirError(INVALID, path, f"{name[:64] or 'this'} is not a resource type in FHIR R4")
-            return
+            return [(FhirError, "", f"{name[:64] or 'this'} is not a resource type in FHIR R4")]
     defined = type_definition_of(name)
     if defined is None:
-        yield from _primitive_faults(value, name, path)
-    elif not isinstance(value, dict):
-        yield FhirError(INVALID, path, f"must be an object ({name})")
-    else:
-        yield from _element_faults(value, defined, name, path)
+        return _primitive_faults(value, name)
+    if not isinstance(value, dict):
+        return [(FhirError, "", f"must be an object ({name})")]
+    return _object_faults(value, defined, name)
 
 
-def _element_faults(value: Mapping[str, Any], defined: _Type, name: str, path: str) -> Iterator[FhirError]:
-    found = dict[str, str]()
+def _object_faults(value: Mapping[str, Any], defined: _Type, name: str) -> list[_Fault]:
+    faults: list[_Fault] = []
+    chosen: dict[str, str] = {}
     for key, each in value.items():
-        if key == "resourceType" and name in R4_TYPES:
+        if type(each) is str and key in defined.texts:
             continue
         # What begins with _ has the extensions of a primitive element, which may stand for its value.
-        element = defined.elements.get(key.removeprefix("_"))
-        if element is None:
-            yield FhirError(INVALID, f"{path}.{key[:64]}", f"{name} has no such element in FHIR R4")
-            continue
-        if found.setdefault(element.group, key.removeprefix("_")) != key.removeprefix("_"):
-            yield FhirError(INVALID, f"{path}.{key}", f"conflicts with {found[element.group]}; only one is allowed")
-        if key.startswith("_"):
-            continue
-        if isinstance(each, list) != element.is_list:
-            yield FhirError(INVALID, f"{path}.{key}", "must be a list" if element.is_list else "must not be a list")
-            continue
-        for place, item in enumerate(each if element.is_list else [each]):
-            if item is not None:  # Only its extensions are there.
-                at = f"{path}.{key}[{place}]" if element.is_list else f"{path}.{key}"
-                yield from _faults(item, element.type, at)
-                if element.codes and isinstance(item, str) and item not in element.codes:
-                    yield FhirError(INVALID, at, _wrong_code(item, element.codes))
-    for group in sorted(defined.required - found.keys()):
-        yield MissingElementError(INVALID, f"{path}.{group.removesuffix('[x]')}", "is missing")
+        form = key.removeprefix("_")
+        if (element := defined.elements.get(form)) is None:
+            faults.append((FhirError, f".{key[:64]}", f"{name} has no such element in FHIR R4"))
+        elif chosen.setdefault(element.group, form) != form:
+            faults.append((FhirError, f".{key}", f"conflicts with {chosen[element.group]}; only one is allowed"))
+        if element and form == key:
+            faults += _element_faults(each, element, key)
+        if len(faults) >= FAULTS_MAX:
+            return faults
+    for group, forms in defined.required.items():
+        if value.keys().isdisjoint(forms):
+            faults.append((MissingElementError, f".{group.removesuffix('[x]')}", "is missing"))
+    return faults
 
 
-def _primitive_faults(value: Any, name: str, path: str) -> Iterator[FhirError]:
+def _element_faults(value: Any, element: _ElementDefinition, key: str) -> list[_Fault]:
+    _, name, is_list, codes = element
+    if isinstance(value, list) != is_list:
+        return [(FhirError, f".{key}", "must be a list" if is_list else "must not be a list")]
+    faults: list[_Fault] = []
+    for place, item in enumerate(value) if is_list else ((0, value),):
+        if item is None:  # Only its extensions are there.
+            continue
+        inner = _faults(item, name)
+        if codes and isinstance(item, str) and item not in codes:
+            inner.append((FhirError, "", _wrong_code(item, codes)))
+        if inner:
+            at = f".{key}[{place}]" if is_list else f".{key}"
+            faults += [(error, at + below, text) for error, below, text in inner]
+            if len(faults) >= FAULTS_MAX:
+                break
+    return faults
+
+
+def _primitive_faults(value: Any, name: str) -> list[_Fault]:
     types, wanted = _KINDS.get(name, _TEXT)
     # To Python, true is a number.
     if not isinstance(value, types) or (isinstance(value, bool) and name != "boolean"):
-        yield FhirError(INVALID, path, f"must be {wanted}")
-    elif isinstance(value, str) and name in _DATES and not _LOOKS_LIKE_A_DATE.fullmatch(value):
-        yield FhirError(INVALID, path, f"{value[:40]} is not a date; write it as 2026-12-18")
+        return [(FhirError, "", f"must be {wanted}")]
+    if name in _DATES and not _LOOKS_LIKE_A_DATE.fullmatch(text := str(value)):
+        return [(FhirError, "", f"{text[:40]} is not a date; write it as 2026-12-18")]
+    return []
 
 
 def _wrong_code(code: str, codes: frozenset[str]) -> str:

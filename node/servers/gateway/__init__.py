@@ -5,7 +5,7 @@
 * ``access`` reads records, and has the operations for permits, emergencies and treatments. ``searches`` finds records,
   ``incomplete`` reports a search's gaps, ``medicines`` inlines Medications, and ``large_records`` streams contents.
 * ``whole_chart`` has ``$everything``, ``$summary`` and ``$docref``, and ``includes`` has ``_include``.
-* ``ehr_links`` leads the references of an EHR to their records.
+* ``references`` rewrites a resource's references for its reader, and ``ehr_links`` leads an EHR's to their records.
 * ``joint_searches`` lets the searches of one reader share their requests to the node.
 * ``record`` stores records, also those of transaction Bundles. ``people`` has Patients, and ``consent`` Consents.
 * ``trail`` shows audit trails as AuditEvents, and ``access_log`` accepts the AuditEvents of the hospital's systems.

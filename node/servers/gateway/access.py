@@ -10,6 +10,7 @@ ciphertext comes with its key. A large one is fetched separately, and passes thr
   one after the other, so that the first results get them.
 * A stored resource is not returned as it is. It gets this server's id, version and patient, and references that mean
   the same here as at its custodian. Its Medication is inlined, and a letter's attachment becomes a link to a Binary.
+* A resource in R4 is walked twice: to find its links (``references``), and to validate it.
 * A refused read by id must appear in the patient's trail. A refused look-up leaves no entry on the ledger, so the
   gateway then also asks for a permit, only to have the refusal recorded.
 * A refusal for lack of a consent tells the clinician how to ask the patient, or to break the glass.
@@ -24,10 +25,12 @@ treatments are here too, because callers use them when a read or a search is ref
 import logging
 import re
 from base64 import b64encode
+from collections import ChainMap, defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import batched
 from typing import Any
 from urllib.parse import quote
 
@@ -88,16 +91,23 @@ from node.servers.gateway.medicines import (
 )
 from node.servers.gateway.patient_identity import find_matched_charts
 from node.servers.gateway.people import LocalPatient, find_patient
+from node.servers.gateway.references import (
+    LinkedResource,
+    ReferenceRewriter,
+    collect_links,
+    prescribed_kinds,
+    untyped_record_references,
+)
 from node.servers.gateway.requests import (
+    JSON_DEPTH_MAX,
     RECORD_ID,
     FhirRequest,
     Json,
-    ReferenceRewriter,
     Resource,
     fhir_response,
     in_thread_if_large,
     parse_request_resource,
-    untyped_record_references,
+    parse_resource_of_any_depth,
     version_headers,
     write_json,
 )
@@ -153,7 +163,7 @@ async def find_candidate_records(fhir_request: FhirRequest, request: CandidateRe
         if problem.code == "record.in_doubt":
             raise no_consent_error(fhir_request, problem.code, problem.detail) from None
         raise
-    fhir_request.listed_kinds.update((each.record, each.kind) for each in found.sorted if each.kind)
+    fhir_request.listed_kinds.update((each.record, each.kind) for each in found.sorted if each.kind is not None)
     return found
 
 
@@ -194,6 +204,8 @@ AT_ONCE = 2
 """How many groups of one person's reads may run at once."""
 GROUPS_AT_ONCE = 4
 """So many groups of a search share their blocks, and their round trips to the custodian."""
+_READS_IN_LINE_MAX = 50
+"""So many reads fit into a log line of 8 KiB, where syslog cuts it."""
 # The first bytes of other file types that hospitals store.
 _BEGINNINGS = {
     b"%PDF-": "application/pdf",
@@ -282,13 +294,13 @@ class FhirRecordReader:
     ) -> SearchReadResults:
         """Read records of one patient for a search. If a consent limits their reads, the first ones get them."""
         opened = SearchReadResults()
-        stored = dict[str, tuple[Resource, ReadRecord]]()
+        stored = dict[str, tuple[LinkedResource, ReadRecord]]()
 
         async def take(record: str, content: RecordContent) -> None:
-            resource = await _resource_in(request, content)
-            if resource.get("resourceType") in kinds:
-                stored[record] = resource, content.record
-                if PARTLY_CONVERTED in values_at(resource, "meta.tag"):
+            found = await _resource_in(request, content)
+            if found.resource.get("resourceType") in kinds:
+                stored[record] = found, content.record
+                if PARTLY_CONVERTED in _tags_of(found.resource):
                     opened.unsearched.add(record)
             elif request.kind == DOCUMENT:
                 if content.large:
@@ -301,13 +313,10 @@ class FhirRecordReader:
         opened.problems = await self._open_all(
             request, patient, records, take, newest=newest, concurrency=1 if are_counted else GROUPS_AT_ONCE
         )
-        resources = await self._with_medicines(request, patient, [*stored.values()])
-        referred = await _kinds_referred_to(request, patient, resources)
-        links = await find_ehr_links(request, stored.values())
-        for resource, (name, (_, record)) in zip(resources, stored.items(), strict=True):
-            opened.charts[name] = record.patient
-            opened.resources[name] = _shown(request, resource, record, patient, referred, links[record.permit.record])
-            opened.unnamed |= {name} if has_unresolved_medication(resource) else set()
+        shown = await self._show_all(request, patient, [*stored.values()])
+        opened.resources = dict(zip(stored, shown, strict=True))
+        opened.charts = {name: record.patient for name, (_, record) in stored.items()}
+        opened.unnamed = {name for name, resource in opened.resources.items() if has_unresolved_medication(resource)}
         return opened
 
     async def _open_all(
@@ -354,20 +363,36 @@ class FhirRecordReader:
             await run_concurrently([partial(open_group, each) for each in groups[first : first + concurrency]])
         return problems
 
-    async def _with_medicines(
-        self, request: FhirRequest, patient: LocalPatient, stored: Sequence[tuple[Resource, ReadRecord]]
+    async def _show_all(
+        self, request: FhirRequest, patient: LocalPatient, stored: Sequence[tuple[LinkedResource, ReadRecord]]
     ) -> list[Resource]:
+        """Return stored resources as this server shows them. This changes them."""
+        stored = await self._with_medicines(request, patient, stored)
+        kinds = await _kinds_referred_to(request, patient, [found for found, _ in stored])
+        targets = await find_ehr_links(request, stored)
+        return [
+            _shown(request, found, record, patient, kinds, targets.get(record.permit.record, {}))
+            for found, record in stored
+        ]
+
+    async def _with_medicines(
+        self, request: FhirRequest, patient: LocalPatient, stored: Sequence[tuple[LinkedResource, ReadRecord]]
+    ) -> list[tuple[LinkedResource, ReadRecord]]:
         """Inline the Medications that are separate records of the same chart. An unreadable one stays a reference."""
-        by_chart = {record.patient: dict[str, Resource]() for _, record in stored}
+        by_chart = defaultdict[str, dict[str, Resource]](dict)
 
         async def take(record: str, content: RecordContent) -> None:
-            found = await _resource_in(request, content)
-            if found.get("resourceType") == "Medication" and content.record.patient in by_chart:
+            found = (await _resource_in(request, content)).resource
+            if found.get("resourceType") == "Medication":
                 by_chart[content.record.patient][record] = found
 
-        referenced = referenced_medication_records([resource for resource, _ in stored])
+        def complete(found: LinkedResource, record: ReadRecord) -> tuple[LinkedResource, ReadRecord]:
+            whole = inline_medication(found.resource, by_chart[record.patient])
+            return found if whole is found.resource else collect_links(whole), record
+
+        referenced = referenced_medication_records(found.resource for found, _ in stored)
         await self._open_all(request, patient, referenced, take, newest=True)
-        return [inline_medication(resource, by_chart[record.patient]) for resource, record in stored]
+        return [complete(*each) for each in stored] if by_chart else [*stored]
 
     async def binary(self, request: FhirRequest) -> Response:
         """Return the content as it was stored, or as a Binary resource if the client asks for JSON."""
@@ -404,14 +429,11 @@ class FhirRecordReader:
         name = request.id if request.version is None else (await find_requested_record(request)).record
         content = await self.read_content(replace(request, id=name), newest=request.version is None)
         found = await _resource_in(request, content)
-        if found.get("resourceType") not in accepted:
-            name = content.record.permit.record
-            detail = f"the record is {_a(found.get('resourceType'))}; its content is at Binary/{name}"
+        if (kind := found.resource.get("resourceType")) not in accepted:
+            detail = f"the record is {_a(kind)}; its content is at Binary/{content.record.permit.record}"
             raise ProblemError(404, "record.other_type", detail)
-        (found,) = await self._with_medicines(request, content.patient, [(found, content.record)])
-        kinds = await _kinds_referred_to(request, content.patient, [found])
-        links = (await find_ehr_links(request, [(found, content.record)]))[content.record.permit.record]
-        return _shown(request, found, content.record, content.patient, kinds, links) | {"id": request.id}
+        (shown,) = await self._show_all(request, content.patient, [(found, content.record)])
+        return shown | {"id": request.id}
 
 
 def versioned_resource_response(resource: Resource) -> Response:
@@ -419,18 +441,23 @@ def versioned_resource_response(resource: Resource) -> Response:
     return fhir_response(resource, 200, version_headers(resource["meta"]))
 
 
-async def _resource_in(request: FhirRequest, content: RecordContent) -> Resource:
+async def _resource_in(request: FhirRequest, content: RecordContent) -> LinkedResource:
     """Return the resource in a record; empty if it has none. A letter's document is replaced by a link to it."""
-    found = await in_thread_if_large(content.data, _stored_resource_in_r4, content.data)
+    linked = await in_thread_if_large(content.data, _stored_resource_in_r4, content.data)
+    found = linked.resource
     if attachment := _only_attachment(found):
         if content.large or EXCERPT_SYSTEM not in values_at(found, "category.coding.system"):  # $summary quotes these.
             del attachment["data"]
         attachment["url"] = f"{request.base}/Binary/{content.record.permit.record}"
-    elif {"system": DERIVED_SYSTEM, "code": "dicom"} in values_at(found, "meta.tag"):
+    elif {"system": DERIVED_SYSTEM, "code": "dicom"} in _tags_of(found):
         _link_to_images(found, request.base)
     if content.large:
         content.large.close_unless_in(write_json(found))
-    return found
+    return linked
+
+
+def _tags_of(resource: Resource) -> Sequence[Json]:
+    return objects_at(resource, "meta.tag") if "meta" in resource else ()
 
 
 def _link_to_images(study: Resource, base: str) -> None:
@@ -441,16 +468,18 @@ def _link_to_images(study: Resource, base: str) -> None:
             attachment["url"] = f"{base}/Binary/{original}"
 
 
-def _stored_resource(content: bytes) -> Resource:
+def _stored_resource(content: bytes, parse: Callable[[bytes], Resource] = parse_request_resource) -> Resource:
     """Parse a content as a FHIR resource in JSON or XML; empty if it is not one."""
     try:
-        return parse_request_resource(write_json(json_of_xml(content) or {}) if is_markup(content) else content)
+        return parse(write_json(json_of_xml(content) or {}) if is_markup(content) else content)
     except ProblemError:
         return {}
 
 
-def _stored_resource_in_r4(content: bytes) -> Resource:
-    return express_in_r4(_stored_resource(content)) or {}
+def _stored_resource_in_r4(content: bytes) -> LinkedResource:
+    found = collect_links(_stored_resource(content, parse_resource_of_any_depth))
+    in_r4 = express_in_r4(found.resource) if found.depth <= JSON_DEPTH_MAX else None
+    return found if in_r4 is found.resource else collect_links(in_r4 or {})
 
 
 def _read_cda_header(content: bytes) -> Json:
@@ -469,65 +498,51 @@ def _unsearched(content: RecordContent) -> frozenset[str]:
 
 
 async def _kinds_referred_to(
-    request: FhirRequest, patient: LocalPatient, resources: Sequence[Resource]
+    request: FhirRequest, patient: LocalPatient, resources: Sequence[LinkedResource]
 ) -> dict[str, str]:
     """Return the FHIR types of the records that resources refer to, as far as the caller may read these.
 
-    It lists no record again that this request has listed with the expected type, such as the results of a report.
+    It lists no record again that this request has listed.
     """
-    expected = (pair for resource in resources for pair in _expected_kinds(resource).items())
-    kinds = {record: kind for record, kind in expected if request.listed_kinds.get(record) == kind}
-    referred = dict.fromkeys(untyped_record_references(list(resources)))
-    records = tuple(record for record in referred if record not in kinds)
-    for first in range(0, len(records), CANDIDATES_MAX):
-        some = records[first : first + CANDIDATES_MAX]
-        found = await find_candidate_records(
-            request, CandidateRequest(patient=patient.patient, kind=DOCUMENT, records=some)
-        )
-        kinds |= {each.record: each.kind for each in found.sorted if each.kind in RECORD_TYPES}
-    return kinds
+    referred = dict.fromkeys(record for each in resources for record in _records_of_unknown_kind(each))
+    listed = request.listed_kinds
+    for some in batched([record for record in referred if record not in listed], CANDIDATES_MAX, strict=False):
+        await find_candidate_records(request, CandidateRequest(patient=patient.patient, kind=DOCUMENT, records=some))
+    return {record: listed[record] for record in referred if listed.get(record) in RECORD_TYPES}
 
 
-_ONLY_TARGETS = {
-    "result": "Observation",
-    "encounter": "Encounter",
-    "medicationReference": "Medication",
-    "priorPrescription": "MedicationRequest",
-    "imagingStudy": "ImagingStudy",
-}
-"""R4 allows no other type in these elements, even if the caller cannot read the record."""
-
-
-def _expected_kinds(resource: Resource) -> dict[str, str]:
-    """Return the types of the records that a resource refers to in ``_ONLY_TARGETS``."""
-    kinds = dict[str, str]()
-    for element, kind in _ONLY_TARGETS.items():
-        for record in untyped_record_references(resource.get(element)):
-            kinds.setdefault(record, kind)
-    return kinds
+def _records_of_unknown_kind(found: LinkedResource) -> list[str]:
+    """A sender may refer to any type, whatever R4 prescribes. But a converted report's results are Observations."""
+    records = untyped_record_references(found.links)
+    if records and DERIVED_SYSTEM in values_at(found.resource, "meta.tag.system"):
+        results = {*untyped_record_references(objects_at(found.resource, "result"))}
+        return [each for each in records if each not in results]
+    return records
 
 
 def _shown(
     request: FhirRequest,
-    stored: Resource,
+    found: LinkedResource,
     record: ReadRecord,
     patient: LocalPatient,
-    kinds: Mapping[str, str],
-    links: Mapping[str, Resource],
+    kinds: dict[str, str],
+    targets: Mapping[str, Resource],
 ) -> Resource:
-    """Return a stored resource as this server shows it: with its ids, versions, patient and references."""
-    meta: Json = {**next(iter(objects_at(stored, "meta")), {}), "versionId": str(record.version)}
-    meta["lastUpdated"] = record.time
+    """Give a stored resource this server's id, version, patient and references, and return it."""
+    stored = found.resource
+    subject = patient_element_of(stored["resourceType"])
+    person = patient.reference
+    if found.links:
+        source = "" if record.custodian == request.configuration.member else record.custodian
+        called = {str(each["reference"]): person for each in objects_at(stored, subject) if "reference" in each}
+        # R4 tells the type also of a record that the caller may not read.
+        its_kinds = ChainMap(kinds, prescribed_kinds(stored))
+        ReferenceRewriter(source, its_kinds, {**targets, **called}).rewrite(found.links)
+    stated: Json = stored["meta"] if isinstance(stored.get("meta"), dict) else {}
+    meta = stated | {"versionId": str(record.version), "lastUpdated": record.time}
     if record.permit.case:
         meta["security"] = [*objects_at(meta, "security"), EMERGENCY]
-    subject = patient_element_of(stored["resourceType"])
-    called = {str(each["reference"]): patient.reference for each in objects_at(stored, subject) if "reference" in each}
-    if expected := _expected_kinds(stored):
-        kinds = {**expected, **kinds}
-    references = ReferenceRewriter(
-        "" if record.custodian == request.configuration.member else record.custodian, kinds, {**links, **called}
-    )
-    return {**references.rewritten(stored), "id": record.permit.record, "meta": meta, subject: patient.reference}
+    return stored | {"id": record.permit.record, "meta": meta, subject: person}
 
 
 async def request_permits(
@@ -588,10 +603,6 @@ async def _decrypt_record(request: FhirRequest, read: ReadRecord, patient: Local
             found = await in_thread_if_large(read.content, _decrypt, key, read.content, commitment)
     except BlobError as error:
         raise ProblemError(502, error.code, str(error)) from None
-    # The trail shows one read for each login and permit. This log shows every read, with its client.
-    client = request.caller.client or "a client without client_id"
-    token = request.caller.token_id
-    log.info("%s read under %s by %s, token %s", permit.record, permit.access, client, token)
     return (
         RecordContent(found, read, patient)
         if isinstance(found, bytes)
@@ -604,7 +615,12 @@ def _decrypt(key: bytes, ciphertext: bytes, commitment: bytes) -> bytes:
 
 
 async def _confirm(request: FhirRequest, received: Sequence[ReadRecord]) -> None:
-    """Tell the node which records arrived intact, unless it has checked that itself. It tells the ledger."""
+    """Log which records arrived intact. Tell the node, unless it has checked that itself. It tells the ledger."""
+    # The trail shows one read for each login and permit. This log shows every read, with its client.
+    client = request.caller.client or "a client without client_id"
+    for some in batched(received, _READS_IN_LINE_MAX, strict=False):
+        reads = ", ".join([f"{each.permit.record} read under {each.permit.access}" for each in some])
+        log.info("%s by %s, token %s", reads, client, request.caller.token_id)
     accesses = tuple(each.permit.access for each in received if each.permit.is_new and not each.is_confirmed)
     try:
         if accesses:
@@ -648,9 +664,8 @@ def _media_type_of(attachment: Json) -> str:
 
 def _only_attachment(resource: Resource) -> Json | None:
     """Return the attachment of a DocumentReference that has exactly one, and contains its data."""
-    found = objects_at(resource, "content.attachment")
-    is_letter = resource.get("resourceType") == DOCUMENT and len(found) == 1 and isinstance(found[0].get("data"), str)
-    return found[0] if is_letter else None
+    found = objects_at(resource, "content.attachment") if resource.get("resourceType") == DOCUMENT else []
+    return found[0] if len(found) == 1 and isinstance(found[0].get("data"), str) else None
 
 
 def _a(kind: object) -> str:

@@ -8,10 +8,10 @@ from itertools import batched
 
 from caretrace.operations.source import RESOURCE_NAME
 from node.formats.analysis.identity_keys import without_version
-from node.formats.fhir.elements import walk_objects
 from node.hospital.sso.schemas import LINKS_MAX, RECORD_LINKS, ReadRecord, RecordLink, RecordLinks
 from node.servers.api.responses import ProblemError
 from node.servers.gateway.capabilities import RECORD_TYPES
+from node.servers.gateway.references import LinkedResource
 from node.servers.gateway.requests import RECORD_ID, FhirRequest, Resource
 
 log = logging.getLogger("caretrace.gateway")
@@ -21,12 +21,12 @@ _LINKED_LATER = frozenset(RECORD_TYPES) - {"Encounter", "EpisodeOfCare"}
 
 
 async def find_ehr_links(
-    request: FhirRequest, resources: Iterable[tuple[Resource, ReadRecord]]
+    request: FhirRequest, resources: Iterable[tuple[LinkedResource, ReadRecord]]
 ) -> defaultdict[str, dict[str, Resource]]:
     """Return, by record and by the text of a reference in it, the reference to the record that it names."""
     texts = defaultdict[str, defaultdict[RecordLink, set[str]]](lambda: defaultdict(set))
-    for resource, record in resources:
-        for text in _unlinked_references(resource):
+    for linked, record in resources:
+        for text in _unlinked_references(linked.links):
             texts[record.patient][RecordLink(record=record.permit.record, reference=without_version(text))].add(text)
     found = defaultdict[str, dict[str, Resource]](dict)
     for patient, asked in texts.items():
@@ -44,8 +44,8 @@ async def find_ehr_links(
     return found
 
 
-def _unlinked_references(resource: Resource) -> Iterator[str]:
-    for _, each in walk_objects(resource):
+def _unlinked_references(links: Iterable[Resource]) -> Iterator[str]:
+    for each in links:
         text = each.get("reference")
         if isinstance(text, str) and text.partition("/")[0] in _LINKED_LATER:
             name = without_version(text)

@@ -4,6 +4,7 @@ Earlier releases have stored a prescription and its Medication as two records, a
 """
 
 from collections.abc import Iterable, Mapping
+from copy import deepcopy
 
 from node.formats.analysis.identity_keys import RECORD_URN, title_of
 from node.formats.fhir.elements import objects_at, values_at, walk_objects
@@ -20,11 +21,12 @@ def referenced_medication_records(resources: Iterable[Resource]) -> list[str]:
 
 
 def inline_medication(resource: Resource, medicines: Mapping[str, Resource]) -> Resource:
-    """Return a resource that contains its Medication, if that is among ``medicines`` by its record."""
+    """Return a resource that contains a copy of its Medication, if that is among ``medicines`` by its record."""
     record = _record_of(resource)
-    medicine = medicines.get(record)
-    if medicine is None:
+    if record not in medicines:
         return resource
+    # Several prescriptions may share it, and the references of each are rewritten in place.
+    medicine = deepcopy(medicines[record])
     inner = {name: each for name, each in medicine.items() if name not in _OF_RECORDS} | {"id": record[:64]}
     contained = [*objects_at(resource, "contained"), inner, *objects_at(medicine, "contained")]
     named = {"display": name} if (name := _name_of(medicine)) else {}

@@ -5,27 +5,20 @@ is plain parsed JSON, and a ``kind`` is a FHIR resource type. The sections befor
 
 * JSON keeps its meaning. Numbers keep their digits, because 7.10 is more precise than 7.1. An object with a duplicate
   key is refused, because parsers disagree on which value counts.
-* A stored resource refers to other records by a URN with their id, and to everything else as its sender did.
-  ``ReferenceRewriter`` turns the first into this server's addresses. A relative reference of another hospital becomes
-  an identifier, so that no client resolves it here.
 * A search parameter that is not supported is refused, because a client would take the unfiltered result for a filtered
   one. Only ``_elements`` is ignored: it selects no resources.
-
-Example: a result from the hospital north has the performer ``Practitioner/17``. A reader at south gets no
-``reference``, but the identifier ``Practitioner/17`` of the system ``urn:caretrace:member:north``. South's Practitioner
-17 is somebody else.
 """
 
 import json
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from decimal import Decimal
 from email.utils import format_datetime
 from hashlib import sha256
 from typing import Any, NoReturn, override
-from urllib.parse import parse_qsl, unquote, urlencode
+from urllib.parse import parse_qsl, urlencode
 
 import msgspec
 import trio
@@ -35,11 +28,8 @@ from caretrace.keys.did import is_did
 from caretrace.protocol.ids import DIGIT, IdKind
 from caretrace.text import EncodingError, decode_text
 from node.formats.analysis.classification import is_entered_in_error
-from node.formats.analysis.file_links import without_signature
-from node.formats.analysis.identity_keys import RECORD_URN, without_version
 from node.formats.fhir.elements import (
     FAULTS_MAX,
-    R4_TYPES,
     URI_SYSTEM,
     FhirError,
     find_validation_errors,
@@ -70,6 +60,8 @@ from node.servers.gateway.token_socket import NodeResponse, Sink, TokenSocketCli
 
 Resource = dict[str, Any]
 JSON_DEPTH_MAX = 64
+"""No real resource is nested deeper. One that is would break the recursive steps."""
+RECORD_ID = re.compile(f"{IdKind.RECORD.prefix}{DIGIT}{{52}}")
 
 write_json = msgspec.json.Encoder(decimal_format="number").encode
 
@@ -100,13 +92,16 @@ def parse_request_resource(content: bytes, kind: str = "") -> Resource:
     Raises:
         ProblemError: it is not a resource in JSON, or an object has a duplicate key, which parsers read differently.
     """
+    found = parse_resource_of_any_depth(content, kind)
+    if is_nested_deeper(found, JSON_DEPTH_MAX):
+        raise ProblemError(400, "fhir.invalid", f"the resource is nested deeper than {JSON_DEPTH_MAX} levels")
+    return found
+
+
+def parse_resource_of_any_depth(content: bytes, kind: str = "") -> Resource:
+    """Like ``parse_request_resource``, for a caller that walks the resource anyway, and checks its depth then."""
     try:
-        found = json.loads(
-            decode_text(content),
-            parse_float=Decimal,
-            parse_constant=_no_number,
-            object_pairs_hook=reject_duplicate_keys,
-        )
+        found = _read_json(decode_text(content))
     except FhirError as error:
         raise ProblemError(400, error.code, str(error), field=error.field) from None
     except EncodingError as error:
@@ -120,7 +115,6 @@ def parse_request_resource(content: bytes, kind: str = "") -> Resource:
         raise ProblemError(
             400, "fhir.invalid", f"the body must be a {kind or 'resource'}, not {stated or 'other JSON'}"
         )
-    _check_depth(found)
     return dict(found)
 
 
@@ -149,10 +143,9 @@ def _no_number(text: str) -> NoReturn:
     raise ValueError(f"{text} is not a number in JSON")
 
 
-def _check_depth(value: Resource) -> None:
-    """Refuse resources that are nested deeper than any real one, because later steps are recursive."""
-    if is_nested_deeper(value, JSON_DEPTH_MAX):
-        raise ProblemError(400, "fhir.invalid", f"the resource is nested deeper than {JSON_DEPTH_MAX} levels")
+_read_json = json.JSONDecoder(
+    parse_float=Decimal, parse_constant=_no_number, object_pairs_hook=reject_duplicate_keys
+).decode
 
 
 class FhirResponse(Response):
@@ -205,88 +198,6 @@ def replace_references(value: Any, references: Mapping[str, Resource]) -> Any:
         name: replace_references(each, references) for name, each in value.items() if name != "reference" or not named
     }
     return kept | (named or {})
-
-
-# --- References -------------------------------------------------------------------------------------------------------
-# They are rewritten for each reader: at another hospital, Practitioner/17 is somebody else.
-
-MEMBER_URN = "urn:caretrace:member:"
-"""With a member's name, the system of identifiers that are references of that hospital's software."""
-RECORD_ID = re.compile(f"{IdKind.RECORD.prefix}{DIGIT}{{52}}")
-
-# A record's address at any hospital's gateway. Its id is the same everywhere, so only type and id are kept.
-_AT_GATEWAY = re.compile(rf"(?:.*/)?([A-Z][A-Za-z]+)/({RECORD_ID.pattern})(?:/_history/\d+)?")
-_OF_SOURCE = re.compile(rf"/?Binary/(?!{RECORD_ID.pattern}).+")
-"""An attachment's address that is relative to its sender's server."""
-# The elements of FHIR's type Reference.
-_OF_REFERENCE = frozenset({"id", "extension", "reference", "type", "identifier", "display", "_reference", "_display"})
-
-
-@dataclass(frozen=True, slots=True)
-class ReferenceRewriter:
-    """What a reader's gateway knows about the references of one resource.
-
-    ``source`` is the hospital that stored it; empty if that is the reader's own. ``kinds`` are the FHIR types of
-    records by their ids. ``known`` replaces references by their text, such as the source's name for the patient.
-    """
-
-    source: str
-    kinds: Mapping[str, str]
-    known: Mapping[str, Resource]
-
-    def rewritten(self, value: Any) -> Any:
-        """Return a resource or an element with references that mean at this server what they meant at the source."""
-        if isinstance(value, list):
-            return [self.rewritten(each) for each in value]
-        if isinstance(value, str) and "?" in value:  # An earlier version of a record may have a signed link.
-            return without_signature(value)
-        if not isinstance(value, dict):
-            return value
-        found = {name: self.rewritten(each) for name, each in value.items()}
-        text = found.get("reference")
-        url = found.get("url")
-        if isinstance(url, str) and url.startswith(RECORD_URN):
-            found["url"] = f"Binary/{url.removeprefix(RECORD_URN)}"
-        elif isinstance(url, str) and self.source and _OF_SOURCE.fullmatch(url):
-            found["url"] = f"{MEMBER_URN}{self.source}:{url}"
-        # Some elements with the name "reference" are addresses, not References.
-        return self._reference(found, text) if isinstance(text, str) and found.keys() <= _OF_REFERENCE else found
-
-    def _reference(self, found: Resource, text: str) -> Resource:
-        if text.startswith(RECORD_URN):
-            record = text.removeprefix(RECORD_URN)
-            # Every record has a DocumentReference, also one that is no FHIR resource.
-            return found | {"reference": f"{found.get('type') or self.kinds.get(record, 'DocumentReference')}/{record}"}
-        if at_gateway := _AT_GATEWAY.fullmatch(text):
-            return found | {"reference": f"{at_gateway[1]}/{at_gateway[2]}"}
-        rest = {name: each for name, each in found.items() if name not in ("reference", "_reference")}
-        if text in self.known:
-            return rest | self.known[text]
-        if not self.source or text.startswith(("#", "http://", "https://")):
-            return found
-        return self._logical(without_version(text)) | rest
-
-    def _logical(self, text: str) -> Resource:
-        """Return a reference that no server resolves: by an identifier. An id is no name, so it gives no display."""
-        kind = re.split("[/?]", text)[0]
-        system, _, value = unquote(text.partition("?identifier=")[2]).partition("|")
-        if not system or not value:
-            system = URI_SYSTEM if text.startswith("urn:") else f"{MEMBER_URN}{self.source}"
-            value = text
-        return {"identifier": {"system": system, "value": value}} | ({"type": kind} if kind in R4_TYPES else {})
-
-
-def untyped_record_references(value: Any) -> Iterator[str]:
-    """Yield the records that a resource refers to without saying their type."""
-    within = [value]
-    for each in within:
-        if isinstance(each, dict):
-            text = each.get("reference")
-            if isinstance(text, str) and text.startswith(RECORD_URN) and "type" not in each:
-                yield from filter(RECORD_ID.fullmatch, [text.removeprefix(RECORD_URN)])
-            within += each.values()
-        elif isinstance(each, list):
-            within += each
 
 
 # --- Searches ---------------------------------------------------------------------------------------------------------
@@ -601,7 +512,7 @@ class FhirRequest:
 
     ``base`` is the server's address as the caller uses it. The names of ``headers`` are in lower case.
     ``version`` is the one in the path, counted from 1. If ``is_head``, the caller gets no body.
-    ``listed_kinds`` has the FHIR types that listings have told so far, by record. A summary's searches share it.
+    ``listed_kinds`` has the ``kind`` of each record that a listing has told so far. A summary's searches share it.
     """
 
     node: TokenSocketClient

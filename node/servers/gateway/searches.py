@@ -384,7 +384,7 @@ class ChartSearchScan:
             result.gaps.add_note(_UNSTATED_NOTES["status"], _UNKNOWN_STATUS)
 
     def _without_withdrawn_content(self, match: Resource) -> Resource:
-        if self._hides_withdrawn and is_entered_in_error(match):
+        if self._hides_withdrawn and self._timing.is_poll and is_entered_in_error(match):
             return build_withdrawal_stub(self._asked.kind, match["id"], match["meta"], self._patient.reference)
         return match
 
@@ -438,8 +438,9 @@ class ChartSearchScan:
 
     def _rank(self, candidate: Candidate, resource: Resource) -> Rank | None:
         """Return the rank of a match; None if the resource does not match."""
-        dates = search_dates_of(resource, self._asked.kind, resource["meta"]["lastUpdated"])
-        if not self._has_codes(resource) or not self._timing.matches(dates):
+        needs_dates = self._request.dates or not candidate.is_placed
+        dates = search_dates_of(resource, self._asked.kind, resource["meta"]["lastUpdated"]) if needs_dates else {}
+        if (self._filters and not self._has_codes(resource)) or (needs_dates and not self._timing.matches(dates)):
             return None
         if self._hides_withdrawn and is_entered_in_error(resource) and not self._timing.is_poll:
             return None
@@ -470,7 +471,7 @@ def _omits_unknown_medicines(request: FhirRequest) -> bool:
 
 def _is_ended_denial(resource: Resource) -> bool:
     """Tell whether it is a "no known allergy" that its sender's next list omits. It must not stand beside that list."""
-    is_omitted = OMITTED in values_at(resource, "extension.url")
+    is_omitted = "extension" in resource and OMITTED in values_at(resource, "extension.url")
     return is_omitted and "inactive" in values_at(resource, "clinicalStatus.coding.code")
 
 

@@ -282,7 +282,7 @@ class _MixedScan(ChartSearchScan):
         named: dict[str, str],
     ) -> None:
         super().__init__(reader, request, patient, named)
-        self._kinds = kinds
+        self._kinds = frozenset(kinds)
 
     @override
     async def _open(self, candidates: list[Candidate], result: SearchResult) -> None:
@@ -293,9 +293,10 @@ class _MixedScan(ChartSearchScan):
         current = [each for each in newest if each.status != "superseded" and self._is_wanted(each.kind)]
         # The only ``status`` that is left here is ``entered-in-error``.
         withdrawn = [each for each in current if each.status or entries[each.record].entered_in_error]
-        current = [each for each in current if each not in withdrawn]
+        current = [each for each in current if not each.status and not entries[each.record].entered_in_error]
         # A ``kind`` of None is unknown until the record is read. Other files are listed without being read.
-        wanted = [each.record for each in current if each.kind is None or each.kind in {*self._kinds, *_DOCUMENT_TYPES}]
+        readable = {None, *self._kinds, *_DOCUMENT_TYPES}
+        wanted = [each.record for each in current if each.kind in readable]
         are_counted = any(each.is_counted for each in current)
         opened = await self._reading.read_resources(
             self._asked, self._patient, wanted, are_counted=are_counted, kinds=RECORD_TYPES

@@ -36,7 +36,7 @@ def _mask_required(kind: str, stated: Json) -> Json:
     masked: Json = {}
     if (definition := type_definition_of(kind)) is None:
         return masked
-    for group in sorted(definition.required - stated.keys()):
+    for group in sorted(definition.required.keys() - stated.keys()):
         forms = {name: each for name, each in definition.elements.items() if each.group == group}
         name, element = next(iter(forms.items()))
         if name in _NEUTRAL_CODES:
