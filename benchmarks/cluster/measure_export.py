@@ -23,7 +23,7 @@ import trio
 
 from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.study import SetSealedRule
-from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import GroupUpload, RecordMetadata
 from node.hospital.research.export_chunks import ExportChunkBuilder
 from storage import database, state, subtrees
 from tests.support.operated_nodes import operated
@@ -60,7 +60,7 @@ async def store(network, patients, count):
         left = iter(contents)
         for group in await deposits.plan(patient.key, [about] * count):
             some = [next(left) for _ in group.planned]
-            await deposits.upload_group(group, [about] * len(some), some, lambda: None)
+            await deposits.upload_groups([GroupUpload(group, [about] * len(some), some, lambda: None)])
         if number % 10 == 0 or number == len(patients):
             chain.order_held()
     chain.is_holding = False

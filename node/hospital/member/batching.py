@@ -161,6 +161,8 @@ class RequestBatcher[Name: Hashable, T]:
             if queue.open is group:
                 queue.open = None
             group.answered.set()
+        if len(group.names) > 1:  # Otherwise this task would be a step ahead, and send its next request alone.
+            await trio.lowlevel.cancel_shielded_checkpoint()
         return group.results
 
 

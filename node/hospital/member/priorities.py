@@ -4,7 +4,7 @@ A node's threads share one interpreter, so each runs slower for every other one.
 next call of ``in_thread`` begins. Only threads count: a reader who waits for the network holds nobody up.
 """
 
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from contextvars import ContextVar
 from enum import IntEnum
@@ -87,10 +87,13 @@ def _queues_of_this_run() -> list[_Queue]:
 
 
 @asynccontextmanager
-async def thread_turn() -> AsyncIterator[None]:
-    """Wait until no more urgent call runs or waits, and make less urgent ones wait for this one."""
+async def thread_turn() -> AsyncIterator[Callable[[], bool]]:
+    """Wait until no more urgent call runs or waits, and make less urgent ones wait for this one.
+
+    Yield a function that tells whether another call of this priority, or a more urgent one, runs or waits.
+    """
     if (priority := _priority.get()) is None:
-        yield
+        yield bool
         return
     *ahead, own = _queues_of_this_run()[: priority + 1]
     ended = trio.Event()
@@ -99,7 +102,7 @@ async def thread_turn() -> AsyncIterator[None]:
         if priority is not Priority.READER:
             await own.wait_for_turn(ahead)
             own.turn = _Turn(trio.current_time() + TURN_S, ended)
-        yield
+        yield lambda: own.count > 1 or any(each.count for each in ahead)
     finally:
         ended.set()
         own.count -= 1

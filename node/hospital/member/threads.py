@@ -2,10 +2,12 @@
 
 import sys
 from collections.abc import Callable
+from functools import partial
 
 import trio
 
 from node.hospital.member.priorities import thread_turn
+from node.hospital.member.waves import Waves, is_in_wave
 from storage.journal import waiting_at_end
 
 THREADS_MAX = 16
@@ -13,6 +15,7 @@ SWITCH_S = 0.0005
 
 
 _limiter: trio.lowlevel.RunVar[trio.CapacityLimiter] = trio.lowlevel.RunVar("disk threads")
+_waves: trio.lowlevel.RunVar[Waves] = trio.lowlevel.RunVar("waves")
 
 
 def disk_thread_limiter() -> trio.CapacityLimiter:
@@ -25,6 +28,15 @@ def disk_thread_limiter() -> trio.CapacityLimiter:
     except LookupError:
         _limiter.set(trio.CapacityLimiter(THREADS_MAX))
         return _limiter.get()
+
+
+def waves_of_this_run() -> Waves:
+    """Return the queue in which the members of waves wait for a thread."""
+    try:
+        return _waves.get()
+    except LookupError:
+        _waves.set(Waves(disk_thread_limiter()))
+        return _waves.get()
 
 
 def shorten_gil_switch_interval() -> None:
@@ -43,6 +55,8 @@ async def in_thread[*Arguments, T](
     With ``reads_only``, a cancelled caller does not wait for the end of the call. So a node can stop at once.
     The thread waits for the journal once, at the end, when it holds no lock.
     """
+    if is_in_wave():
+        return await waves_of_this_run().call(partial(_call, function, arguments), reads_only=reads_only)
     async with thread_turn():
         return await trio.to_thread.run_sync(  # type: ignore[call-arg]  # The types are of an older trio.
             _call, function, arguments, limiter=disk_thread_limiter(), abandon_on_cancel=reads_only

@@ -2,8 +2,8 @@
 
 A message is synced to the disk with an *entry*, which describes it and also stays in memory. It stays until it is
 *carried out*: applied to the patient index, the visits and the chart. A crash in between repeats that. A patient's
-messages run in their order of arrival, and those of different patients run together. A result takes those that wait
-behind it along to the ledger, so that their own turns need no block.
+messages run in their order of arrival, and those of different patients run together. Routine ones, such as results,
+go in waves (``member.waves``). An urgent message joins none, and neither do those that it waits for.
 
 * While the ledger or the disk fails, the failure is *transient*. The message is tried again after five seconds, and its
   patient's later messages wait.
@@ -21,12 +21,11 @@ Example: a result comes for an MRN that has no chart and cannot get one yet, and
 passes it, and registers her. The result is then tried again, stored, and removed from the inbox.
 """
 
-import dataclasses
 import logging
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from contextlib import suppress
-from itertools import takewhile
+from functools import partial
 from typing import NamedTuple, override
 
 import trio
@@ -50,11 +49,12 @@ from node.hospital.ehr.hl7.inbox_store import DiscardedMessages, InboxEntry, Inb
 from node.hospital.ehr.hl7.partial_messages import PartialMessageHandler
 from node.hospital.ehr.hl7.unusable import UnusableMessage
 from node.hospital.member.context import MemberContext
+from node.hospital.member.joint_writes import JointWriter
 from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.member.threads import in_thread
+from node.hospital.member.waves import joining_waves
 from node.hospital.member.workers import SingleJobWorker
 from node.hospital.people.unclaimed import PatientRegistrar, PatientRegistrationError
-from node.hospital.records.derivation.first_reports import MESSAGE_BYTES_MAX, TOGETHER_MAX
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import (
     DataKeyDamagedError,
@@ -64,6 +64,7 @@ from node.hospital.vault.errors import (
     VaultFullError,
     VaultUnreachableError,
 )
+from node.hospital.vault.store import deferred_fsync
 
 MESSAGES_MAX = 100_000
 """Limits memory: each message has an entry there."""
@@ -90,16 +91,6 @@ class InboxMetrics(NamedTuple):
     parked: int
     delay_s: float
     used: float
-
-
-def _is_routine_result(entry: InboxEntry) -> bool:
-    is_plain = not (entry.restricts_reads or entry.failure or entry.identifiers or entry.people)
-    return entry.kind == "ORU" and is_plain and entry.size_bytes <= MESSAGE_BYTES_MAX
-
-
-def _without_times(notice: Hl7Event) -> Hl7Event:
-    untimed = dataclasses.replace(notice, event_s=0, recorded_s=0, sent_s=0, occurred=None)
-    return dataclasses.replace(untimed, fingerprint="", is_correction=False)
 
 
 class Hl7Inbox(SingleJobWorker):
@@ -139,6 +130,7 @@ class Hl7Inbox(SingleJobWorker):
         self._data_keys = data_keys
         self._bytes_max = bytes_max
         self._queue = InboxQueue()
+        self._removals = JointWriter(data_keys.store)
         self._is_loaded = False
         self._serial = 0
         self._changing = trio.Lock()
@@ -315,7 +307,7 @@ class Hl7Inbox(SingleJobWorker):
     async def _run(self, entry: InboxEntry) -> None:
         """Make one attempt at an entry that the caller has started in the queue."""
         try:
-            with at_priority(Priority.FEED):
+            with at_priority(Priority.FEED), joining_waves(partial(self._queue.runs_with_others, entry)):
                 outcome = await self._attempt(entry)
             if isinstance(outcome, MessageFailure):
                 await self._record_failure(self._queue.entries[entry.id], outcome)
@@ -332,7 +324,8 @@ class Hl7Inbox(SingleJobWorker):
                 entry = await self._describe_again(entry)
             found = await in_thread(self._read, entry, reads_only=True)
             outcome = await self._carry_out(entry, *found) if found else "removed"
-            await in_thread(self.store.remove, entry)
+            with deferred_fsync():  # Carrying it out again changes nothing.
+                await self._removals.write(partial(self.store.remove, entry))
         except StayNotStoredError as error:
             # The admission or discharge has taken effect. The message is parked only for its Encounter.
             return MessageFailure(error.code, str(error), "stay")
@@ -385,23 +378,13 @@ class Hl7Inbox(SingleJobWorker):
             await self._handler.visits.protect(mrn, reasons, event_s)
 
     async def _carry_out(self, entry: InboxEntry, notice: Hl7Event, message: bytes) -> str:
-        behind = self._queue.behind(entry, TOGETHER_MAX - 1) if _is_routine_result(entry) else []
-        outcome = await self._handler.carry_out(notice, message, self._read_alike(notice, behind))
+        outcome = await self._handler.carry_out(notice, message)
         # A corrected resend replaces the parked message.
         if self._queue.parked:
             for each in self._queue.of_mrns((*entry.mrns, *self._describer.people_in(notice.subjects))):
                 if each.is_parked and (each.content == entry.content or await self._is_mended_by(each, message)):
                     await self.discard(each.id, leaves_gap=False)
         return outcome
-
-    def _read_alike(self, notice: Hl7Event, entries: Iterable[InboxEntry]) -> Iterator[bytes]:
-        """Yield messages as long as they are results that say the same of their patient and visit. This blocks."""
-        with suppress(Hl7MessageError, VaultError, ValueError):  # That message's own turn reports it.
-            for entry in takewhile(_is_routine_result, entries):
-                found = self._read(entry)
-                if found is None or _without_times(found[0]) != _without_times(notice):
-                    return
-                yield found[1]
 
     async def _is_mended_by(self, parked: InboxEntry, message: bytes) -> bool:
         def compare() -> bool:

@@ -2,19 +2,22 @@
 
 The messages of one MRN run one at a time, in the order of their arrival. A merge is in the queues of both its MRNs.
 A parked message is in no queue, and returns to its old place.
+
+A message is *routine* unless it is urgent, or an urgent one waits behind it. Each sort has its own places.
 """
 
 from bisect import bisect_left, insort
 from collections import Counter
 from collections.abc import Iterable
 from heapq import heappop, heappush
-from itertools import takewhile
 
 from node.hospital.ehr.hl7.inbox_store import InboxEntry
+from node.hospital.member.waves import MEMBERS_MAX
 
-RUNNING_MAX = 16
-ROUTINE_MAX = 12
-"""How many routine messages, such as results, may run at once. The other places stay free for admissions."""
+URGENT_MAX = 16
+ROUTINE_MAX = MEMBERS_MAX
+ROUTINE_BYTES_MAX = 64 << 20
+"""Limits memory: no further routine message begins while those that run have this size."""
 
 
 def _queue_names(entry: InboxEntry) -> tuple[str, ...]:
@@ -36,6 +39,8 @@ class InboxQueue:
         self.restricting = set[str]()
         self.running = set[str]()
         self.size_bytes = 0
+        self._routine_sizes = dict[str, int]()
+        """The running messages that have begun as routine ones."""
         self._ids_by_mrn = dict[str, set[str]]()
         self._queues = dict[str, list[tuple[int, str]]]()
         self._urgent_counts = Counter[str]()
@@ -101,11 +106,18 @@ class InboxQueue:
             entry = earlier
         return entry
 
-    def behind(self, entry: InboxEntry, count: int) -> list[InboxEntry]:
-        """Return up to ``count`` entries that will run right after one, as long as they have just its MRNs."""
-        places = {place for mrn in _queue_names(entry) for place in self._queues.get(mrn, [])[: count + 1]}
-        others = (self.entries[name] for _, name in sorted(places) if name != entry.id)
-        return [*takewhile(lambda each: each.mrns == entry.mrns and each.serial > entry.serial, others)][:count]
+    def runs_with_others(self, entry: InboxEntry) -> bool:
+        """Tell whether a running entry is routine now, and other routine ones run too."""
+        return len(self._routine_sizes) > 1 and self._is_routine(entry)
+
+    def _is_routine(self, entry: InboxEntry) -> bool:
+        return not any(self._urgent_counts[mrn] for mrn in _queue_names(entry))
+
+    def _has_place(self, *, is_routine: bool) -> bool:
+        sizes = self._routine_sizes.values()
+        if is_routine:
+            return len(sizes) < ROUTINE_MAX and sum(sizes) < ROUTINE_BYTES_MAX
+        return len(self.running) - len(sizes) < URGENT_MAX
 
     def _blocker(self, entry: InboxEntry) -> InboxEntry | None:
         for mrn in _queue_names(entry):
@@ -124,7 +136,7 @@ class InboxQueue:
         """Return an entry that may run now, if there is a place for it. The caller must ``start`` it."""
         while self._candidates:
             is_routine, _, name = self._candidates[0]
-            if len(self.running) >= (ROUTINE_MAX if is_routine else RUNNING_MAX):
+            if not self._has_place(is_routine=is_routine):
                 break
             heappop(self._candidates)
             entry = self.entries.get(name)
@@ -136,11 +148,14 @@ class InboxQueue:
     def start(self, entry: InboxEntry) -> None:
         """Hold an entry's MRNs until ``finish``."""
         self.running.add(entry.id)
+        if self._is_routine(entry):
+            self._routine_sizes[entry.id] = entry.size_bytes
         self._running_by_mrn |= dict.fromkeys(_queue_names(entry), entry)
 
     def finish(self, entry: InboxEntry) -> None:
         """Release the MRNs of an entry, whatever has become of it."""
         self.running.remove(entry.id)
+        self._routine_sizes.pop(entry.id, None)
         for mrn in _queue_names(entry):
             del self._running_by_mrn[mrn]
         self._offer_heads(entry)

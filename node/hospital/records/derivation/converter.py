@@ -15,8 +15,8 @@ fact, so the derivation table has a *row* for each original, under the id of its
 When any record gets a new version, the originals of its *twins* are converted again (``planning.twin_corrections``).
 
 The row is marked as done last, so an interrupted conversion is repeated. A chart has one conversion at a time. The
-patient's ingest lock is taken only for single steps, so that deliveries can go on between them. Messages that cannot
-affect each other (``first_reports``) take step 1 together, and so share a block. Each then takes the others alone.
+patient's ingest lock is taken only for single steps, so that deliveries can go on between them. The conversions of
+different charts go in waves (``member.waves``).
 
 A derived version is destroyed when its last original is, or an original that it *quotes*. The worker's stored jobs are
 records, although the methods that it inherits call them patients.
@@ -27,7 +27,7 @@ that record stays. If she erases the other too, it is destroyed. ``docs/rules/co
 
 import logging
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from typing import override
 
@@ -45,14 +45,15 @@ from node.formats.conversion.same_fact import ALLERGY
 from node.formats.fhir.search import DOCUMENT
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import await_acceptance_or_refusal
+from node.hospital.member.joint_writes import JointWriter
 from node.hospital.member.patient_worker import PersistentPatientWorker
 from node.hospital.member.priorities import Priority, at_priority, current_priority
 from node.hospital.member.threads import in_thread
+from node.hospital.member.waves import MEMBERS_MAX, joining_waves
 from node.hospital.member.workers import CommittedBlock, LaneWorker, run_jobs_concurrently
 from node.hospital.records.derivation.allergy_labels import find_outdated_labels
 from node.hospital.records.derivation.cache import ConversionCache
 from node.hospital.records.derivation.fact_labels import has_context_topics
-from node.hospital.records.derivation.first_reports import TOGETHER_MAX, is_first_report
 from node.hospital.records.derivation.label_origins import LabelOrigins
 from node.hospital.records.derivation.later_labels import LaterLabelFinder, has_gained_labels
 from node.hospital.records.derivation.plan import UNREADABLE, ConversionPlan, without_added_elements
@@ -87,7 +88,6 @@ from node.hospital.records.store.derivation_table import (
 )
 from node.hospital.records.store.erasure import destroy_record, has_member_confirmed_destruction
 from node.hospital.records.store.search_index import erase_search_index
-from node.hospital.vault.errors import DataKeyDamagedError
 from node.hospital.vault.store import deferred_fsync
 from node.hospital.vault.vault import Vault
 from node.ledger.contracts.entries import RECORDS, RecordEntry, is_member_or_successor
@@ -95,10 +95,6 @@ from node.ledger.contracts.record_state import load_versions, require_record
 
 log = logging.getLogger("caretrace.custody")
 
-CONVERSIONS_AT_ONCE = 16
-"""A conversion mostly waits for a block, so many can run at once."""
-GROUPS_AT_ONCE = 3
-"""A group of messages holds its chart's lock while it is planned. More at once would only make each hold it longer."""
 LARGE_BYTES = 256 << 10
 """Larger originals are converted two at a time, and give way to the others."""
 
@@ -110,16 +106,6 @@ def may_be_sensitive_allergy(entry: RecordEntry | None) -> bool:
     return entry.category == "genetics" or (entry.category == "allergy" and bool(entry.tags))
 
 
-@dataclass(slots=True)
-class _Planned:
-    """A conversion that has begun. ``made`` has the type and the version of each fact, once they are delivered."""
-
-    chart: IngestRecordLookup
-    plan: ConversionPlan
-    cache: ConversionCache
-    made: list[tuple[str, UploadedRecord | None]] | None = None
-
-
 class RecordConverter:
     """Derives FHIR records from one member's C-CDA documents and HL7 v2 messages."""
 
@@ -128,7 +114,7 @@ class RecordConverter:
         self._table = DerivationTable(components.fact_store.data_keys)
         self._ingest = IngestService(components)
         self._executor = IngestExecutor(components)
-        self._groups = trio.CapacityLimiter(GROUPS_AT_ONCE)
+        self._done_marks = JointWriter(components.fact_store.data_keys.store)
 
     async def convert(self, version: bytes, *, again: bool = False) -> SourceConversionState | None:
         """Convert a record unless that is done, and wait for the commits. Return None if it is no original.
@@ -155,33 +141,6 @@ class RecordConverter:
             others = await self._convert_one(entry.patient, first, self._new_cache(parsed))
             return await self._convert_affected(entry.patient, first, others)
 
-    async def convert_together(self, patient: bytes, versions: Sequence[bytes]) -> None:
-        """Convert the first reports with which a chart's waiting records begin. Raises the errors of ``convert``."""
-        components = self._components
-        if not await in_thread(self._is_first_report, patient, versions[0]):
-            return
-        begun = dict[bytes, _Planned]()
-        async with components.patient_locks.converting(patient):
-            # Under the lock, no other request can wait for a record that is not submitted yet.
-            async with self._groups, components.patient_locks.wait(patient), components.uploads.submitting_together():
-                for version in versions:
-                    if (planned := await in_thread(self._plan_first_report, patient, version)) is None:
-                        break
-                    begun[version] = planned
-                    if not planned.plan.only_adds or not 0 < len(planned.plan.deliveries) <= REGISTERED_MAX:
-                        break
-                    planned.made = await self._deliver(planned.plan, planned.plan.deliveries)
-            for version, planned in begun.items():
-                await self._convert_affected(patient, version, await self._carry_out(version, planned))
-
-    def _is_first_report(self, patient: bytes, version: bytes) -> bool:
-        return is_first_report(self._components, IngestRecordLookup(self._components.fact_store, patient), version)
-
-    def _plan_first_report(self, patient: bytes, version: bytes) -> _Planned | None:
-        if not self._is_first_report(patient, version):
-            return None
-        return self._plan(patient, version, self._new_cache(self._components.held.just_parsed.pop(version)))
-
     def _new_cache(self, parsed: ParsedOriginal | None = None) -> ConversionCache:
         return ConversionCache(parsed, self._components.held.conversion_settings)
 
@@ -202,7 +161,7 @@ class RecordConverter:
         # Only now, so that an interruption leaves none of the others behind.
         for each in reversed(waiting[1:]):
             await in_thread(self._mark_done, each)
-        return await in_thread(self._mark_done, first)
+        return await self._done_marks.write(partial(self._mark_done, first))
 
     def find_replaced(self, version: bytes) -> list[bytes]:
         """Return the documents that one replaces, back to those that need no conversion, oldest first. This blocks."""
@@ -241,31 +200,28 @@ class RecordConverter:
             self._table.store_original(first, row)
         return row
 
-    def _plan(self, patient: bytes, first: bytes, cache: ConversionCache) -> _Planned | None:
+    def _plan(
+        self, patient: bytes, first: bytes, cache: ConversionCache
+    ) -> tuple[IngestRecordLookup, ConversionPlan] | None:
         chart = IngestRecordLookup(self._components.fact_store, patient)
         if (plan := plan_conversion(PlanningWorkspace(self._components, chart, first, cache))) is None:
             return None
         plan.deliveries = [*map(self._classify_fact, plan.deliveries)]
-        return _Planned(chart, plan, cache)
+        return chart, plan
 
     async def _convert_one(self, patient: bytes, first: bytes, cache: ConversionCache) -> set[bytes]:
         """Return the other originals that must be converted again."""
-        planned = await in_thread(self._plan, patient, first, cache)
-        return await self._carry_out(first, planned) if planned else set()
-
-    async def _carry_out(self, first: bytes, planned: _Planned) -> set[bytes]:
+        if (planned := await in_thread(self._plan, patient, first, cache)) is None:
+            return set()
         components = self._components
-        chart = planned.chart
-        plan = planned.plan
-        patient = chart.patient
-        if (made := planned.made) is None:
-            made = []
-            for start in range(0, len(plan.deliveries), REGISTERED_MAX):
-                async with components.patient_locks.wait(patient):
-                    deliveries = plan.deliveries[start : start + REGISTERED_MAX]
-                    if len(plan.corrections) > 0 and await in_thread(self._is_overtaken, plan, deliveries):
-                        raise IngestError(IngestErrorKind.BUSY, "record.amended_before", "it was just corrected")
-                    made += await self._deliver(plan, deliveries)
+        chart, plan = planned
+        made = list[tuple[str, UploadedRecord | None]]()
+        for start in range(0, len(plan.deliveries), REGISTERED_MAX):
+            async with components.patient_locks.wait(patient):
+                deliveries = plan.deliveries[start : start + REGISTERED_MAX]
+                if len(plan.corrections) > 0 and await in_thread(self._is_overtaken, plan, deliveries):
+                    raise IngestError(IngestErrorKind.BUSY, "record.amended_before", "it was just corrected")
+                made += await self._deliver(plan, deliveries)
         for record in plan.revised:
             async with components.patient_locks.wait(patient):
                 made.append((chart.type(record), await self._revise(chart, plan, first, record)))
@@ -297,7 +253,7 @@ class RecordConverter:
         if corrected:
             newest = await self._executor.newest(chart, IdKind.RECORD.id(first))
             return plan.others | (
-                await self._convert_one(patient, first, planned.cache) if newest != plan.converted.version else set()
+                await self._convert_one(patient, first, cache) if newest != plan.converted.version else set()
             )
         return plan.others
 
@@ -485,7 +441,7 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
         self._vault = vault
         self._converter = RecordConverter(components)
         self._table = DerivationTable(self._data_keys)
-        self._slots = trio.CapacityLimiter(CONVERSIONS_AT_ONCE)
+        self._slots = trio.CapacityLimiter(MEMBERS_MAX)
         self._large_slots = trio.CapacityLimiter(2)
 
     @override
@@ -526,6 +482,10 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
     @override
     async def work_for(self, patients: Sequence[bytes]) -> Iterable[bytes]:
         """Convert those of some records that are originals, and let the originals and twins of the others follow."""
+        with at_priority(Priority.FEED), joining_waves(lambda: len(self._lanes) > 1):
+            return await self._work_for(patients)
+
+    async def _work_for(self, patients: Sequence[bytes]) -> Iterable[bytes]:
         originals, replacements = await in_thread(self._sort_jobs, patients)
         failed = [*await run_jobs_concurrently(originals, self.convert)]
         failed += [record for record in replacements if not await self._convert_replacement(record)]
@@ -617,8 +577,6 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
                 if is_destroyed and not await self.destroy_derived(version):
                     return False
                 with at_priority(Priority.BACKFILL if is_large else current_priority(Priority.FEED)):
-                    if not again:
-                        await self._convert_with_waiting(version)
                     row = await self._converter.convert(version, again=again)
         except UNREADABLE as error:
             log.error("record %s is not converted; see caretrace vault verify: %s", version.hex(), error)
@@ -631,19 +589,6 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
                     "record %s contradicts an earlier one; see: caretrace record review --convert", version.hex()
                 )
         return True
-
-    async def _convert_with_waiting(self, version: bytes) -> None:
-        """Let the job that has its turn take the next ones of its chart along. Their own turns then find them done."""
-        patient = self.lane_of(version)
-        waiting = [*islice(self._lanes.get(patient, ()), TOGETHER_MAX)]
-        if not patient or len(waiting) < 2 or waiting[0] != version:
-            return
-        try:
-            await self._converter.convert_together(patient, waiting)
-        except (*UNREADABLE, DataKeyDamagedError, IngestError, UploadError, LabelKeyUnavailableError) as error:
-            log.debug(
-                "the messages after %s are converted one by one, which reports the fault: %r", version.hex(), error
-            )
 
     async def destroy_derived(self, version: bytes) -> bool:
         """Destroy the derived versions whose last original is being destroyed. Return False if the chart is busy."""

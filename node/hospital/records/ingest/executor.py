@@ -27,6 +27,7 @@ import logging
 from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from itertools import islice
 
 from msgspec.structs import replace as changed
 
@@ -60,7 +61,7 @@ from node.hospital.records.ingest.planner import (
 )
 from node.hospital.records.ingest.replaced_documents import as_superseded, find_wrong_statuses
 from node.hospital.records.ingest.request import IngestComponents, IngestResult, as_chunks
-from node.hospital.records.ingest.uploads import RecordMetadata, UploadedRecord, as_entered_in_error
+from node.hospital.records.ingest.uploads import GroupUpload, RecordMetadata, UploadedRecord, as_entered_in_error
 from node.hospital.records.store.derivation_table import ConversionRoleFlags, read_row_unless_damaged
 from node.hospital.records.store.file_names import find_file_name
 from node.hospital.records.store.id_checks import NO_FINGERPRINT, Fingerprint, compared_content
@@ -353,21 +354,15 @@ class IngestExecutor:
         if groups:
             with deferred_fsync():  # They are durable once the records are.
                 await self._link(plan, ids)
-        async with self._uploads.submitting_together():
-            for group in groups:
-                count = len(group.planned)
-                part = left[:count]
-                left = left[count:]
-                stated = abouts[:count]
-                abouts = abouts[count:]
-                steps = [step for _, step in part]
-                contents = [
-                    replace_references_with_records(step.delivery.content, plan.links(step, ids)) for step in steps
-                ]
-                keep = partial(self._keep_all, plan, steps, ids, *(each.record for each in group.planned))
-                deposited = await self._uploads.upload_group(group, stated, contents, keep)
-                made |= {place: each for (place, _), each in zip(part, deposited, strict=True)}
-        return made
+        uploads = list[GroupUpload]()
+        steps_left = (step for _, step in left)
+        abouts_left = iter(abouts)
+        for group in groups:
+            steps = [*islice(steps_left, len(group.planned))]
+            contents = [replace_references_with_records(step.delivery.content, plan.links(step, ids)) for step in steps]
+            keep = partial(self._keep_all, plan, steps, ids, *(each.record for each in group.planned))
+            uploads.append(GroupUpload(group, [*islice(abouts_left, len(steps))], contents, keep))
+        return dict(zip((place for place, _ in left), await self._uploads.upload_groups(uploads), strict=True))
 
     def _keep_all(self, plan: IngestPlan, steps: Sequence[IngestStep], ids: Ids, *versions: bytes) -> None:
         """Store the facts of the steps' new versions, and the MRNs under which they arrived."""

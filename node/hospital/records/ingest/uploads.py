@@ -6,14 +6,13 @@ The node stores key, ciphertext and signed transaction atomically, before it sub
 The last section stores which records were withdrawn as entered in error.
 """
 
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, asynccontextmanager, suppress
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import NamedTuple
 
 import msgspec
-import trio
 from msgspec.structs import asdict
 from nacl.utils import random
 
@@ -39,9 +38,10 @@ from node.formats.analysis.classification import security_labels, sort_strictest
 from node.formats.analysis.identity_keys import new_content_hasher
 from node.formats.fhir.file_formats import UNREADABLE
 from node.formats.text_extraction import decode_stored
-from node.hospital.member.batching import RequestBatcher
 from node.hospital.member.context import MemberContext
-from node.hospital.member.threads import in_thread
+from node.hospital.member.joint_writes import JointWriter
+from node.hospital.member.threads import in_thread, waves_of_this_run
+from node.hospital.member.waves import is_in_wave
 from node.hospital.records.ingest.registrations import PendingRegistration, RecordRegistrationWorker, current_record_id
 from node.hospital.records.labels.service import LabelTagService
 from node.hospital.records.labels.tags import Group, consent_tags_by_sensitivity, without_labels
@@ -74,8 +74,9 @@ from node.ledger.contracts.record_state import load_record_classification, load_
 WRITE_BYTES = 1 << 20
 JOINT_BYTES_MAX = SMALL_BYTES_MAX // 2
 """The ciphertext of such a content is a row, so a transaction that fails leaves no file behind."""
+_JOINT_GROUP_BYTES_MAX = 128 << 10
+"""All other writers wait for a commit, so that of a wave must stay short."""
 
-_Storing = Callable[[], None]
 _IN_ERROR = "entered-in-error"
 _VERIFICATIONS = {"AllergyIntolerance": "allergyintolerance-verification", "Condition": "condition-ver-status"}
 
@@ -172,6 +173,15 @@ class RecordRegistrationBatch:
     planned: tuple[PlannedRecord, ...]
 
 
+class GroupUpload(NamedTuple):
+    """The records of a batch. ``keep`` stores their facts with them, so a resend after a crash finds them."""
+
+    batch: RecordRegistrationBatch
+    metadata_list: Sequence[RecordMetadata]
+    contents: Sequence[bytes]
+    keep: Callable[[], None]
+
+
 class _EncryptedContent(NamedTuple):
     """A ciphertext that is not stored yet, its key, and what the ledger gets of it."""
 
@@ -197,8 +207,7 @@ class UploadService:
         self._data_keys = data_keys
         self._labels = labels
         self._abouts: dict[bytes, RecordMetadata] = {}
-        self._held_back = dict[trio.lowlevel.Task, list[PendingRegistration]]()
-        self._joint = RequestBatcher[_Storing, Exception | None]()
+        self._joint = JointWriter(data_keys.store)
         self.registrations = RecordRegistrationWorker(context, vault, data_keys, self._forget_abouts)
 
     def _forget_abouts(self, records: Iterable[bytes]) -> None:
@@ -276,62 +285,27 @@ class UploadService:
                     await remember(record)
             encrypted = _EncryptedContent(DataKey(key, blob, 0), file, sealer.commitment, pointer, metadata)
             store = partial(self._store, [registration], [encrypted], partial(keep, record))
-            if gather and sealer.size_bytes <= JOINT_BYTES_MAX:
-                await gather()
-                await self._store_with_others(store)
-            else:
-                await in_thread(store)
+            await self._commit(store, [sealer.size_bytes], gather)
         await self._submit([registration], [metadata])
         return UploadedRecord(record, registration.transaction, sealer.size_bytes)
 
-    async def _store_with_others(self, store: _Storing) -> None:
-        with trio.CancelScope(shield=True):  # Another task may store it, and a stored record must be submitted.
-            error = await self._joint.ask(None, store, lambda storings: in_thread(self._store_all, storings))
-        if error:
-            raise error
-
-    def _store_all(self, storings: Sequence[_Storing]) -> dict[_Storing, Exception | None]:
-        """Store the records of several requests in one transaction. One that fails does not fail the others."""
-        errors: dict[_Storing, Exception | None] = dict.fromkeys(storings)
-        with self._data_keys.store.transaction():
-            for store in storings:
-                try:
-                    with self._data_keys.store.savepoint():
-                        store()
-                except Exception as error:  # noqa: BLE001 - its own request raises it
-                    errors[store] = error
-        return errors
+    async def _commit(
+        self, store: Callable[[], None], sizes_bytes: Sequence[int], gather: Callable[[], Awaitable[None]] | None = None
+    ) -> None:
+        """Store new records. Small ones share their commit with their wave, or with those that ``gather`` waits for."""
+        gather = waves_of_this_run().gather if is_in_wave() else gather
+        if gather and max(sizes_bytes) <= JOINT_BYTES_MAX and sum(sizes_bytes) <= _JOINT_GROUP_BYTES_MAX:
+            await gather()
+            await self._joint.write(store)
+        else:
+            await in_thread(store)
 
     async def _submit(
         self, registrations: Sequence[PendingRegistration], metadata_list: Sequence[RecordMetadata]
     ) -> None:
         self._abouts |= zip(_records_of(registrations), metadata_list, strict=True)
-        if (held := self._held_back.get(trio.lowlevel.current_task())) is not None:
-            self.registrations.note_new(*registrations)
-            held += registrations
-        else:
-            await self._submit_now(registrations)
-
-    async def _submit_now(self, registrations: Sequence[PendingRegistration]) -> None:
-        if registrations and (rejection := await self.registrations.submit(*registrations)):
+        if rejection := await self.registrations.submit(*registrations):
             raise UploadError(rejection.code, rejection.detail)
-
-    @asynccontextmanager
-    async def submitting_together(self) -> AsyncIterator[None]:
-        """Submit this task's uploads only at the end, so that they share a block. Nothing may wait for them before.
-
-        Raises:
-            UploadError: the node rejects one of the transactions.
-        """
-        task = trio.lowlevel.current_task()
-        if task in self._held_back:  # The outer context submits them.
-            yield
-            return
-        self._held_back[task] = []
-        try:
-            yield
-        finally:
-            await self._submit_now(self._held_back.pop(task))
 
     async def plan(self, patient: bytes, metadata_list: Sequence[RecordMetadata]) -> list[RecordRegistrationBatch]:
         """Decide which new records of a patient one transaction registers together, and give them their ids.
@@ -372,34 +346,39 @@ class UploadService:
         )
         return RegisterRepeatingRecords(group.patient, group.salt, tuple(records))
 
-    async def upload_group(
-        self,
-        group: RecordRegistrationBatch,
-        metadata_list: Sequence[RecordMetadata],
-        contents: Sequence[bytes],
-        keep: Callable[[], None],
-    ) -> list[UploadedRecord]:
-        """Encrypt the contents of planned records into the vault, and submit one transaction that registers them.
-
-        ``keep`` stores their facts in the same store transaction. So they are found if they are sent again after a
-        crash.
+    async def upload_groups(self, groups: Iterable[GroupUpload]) -> list[UploadedRecord]:
+        """Encrypt the contents of planned records into the vault, and submit their transactions for the same block.
 
         Raises:
-            UploadError, VaultFullError: as for ``upload``. Then none of the records is stored.
+            UploadError, VaultFullError: as for ``upload``. A group is stored whole, or not at all.
         """
+        stored = list[tuple[PendingRegistration, GroupUpload]]()
+        try:
+            for group in groups:
+                stored.append((await self._store_group(group), group))
+        finally:
+            if stored:
+                metadata_list = [each for _, group in stored for each in group.metadata_list]
+                await self._submit([registration for registration, _ in stored], metadata_list)
+        return [
+            UploadedRecord(record, registration.transaction, len(content))
+            for registration, group in stored
+            for record, content in zip(registration.records, group.contents, strict=True)
+        ]
+
+    async def _store_group(self, group: GroupUpload) -> PendingRegistration:
+        batch, metadata_list, contents, keep = group
         with ExitStack() as files:
             encrypted = await in_thread(
                 lambda: [*map(partial(self._encrypt, files), metadata_list, contents, strict=True)]
             )
             new_records = [
                 NewRecord(planned.kinds, planned.tags, each.commitment, each.pointer)
-                for planned, each in zip(group.planned, encrypted, strict=True)
+                for planned, each in zip(batch.planned, encrypted, strict=True)
             ]
-            registration = self.registrations.sign(self._group_payload(group, metadata_list, new_records))
-            await in_thread(self._store, [registration], encrypted, keep)
-        await self._submit([registration], metadata_list)
-        sizes = zip(registration.records, map(len, contents), strict=True)
-        return [UploadedRecord(record, registration.transaction, size_bytes) for record, size_bytes in sizes]
+            registration = self.registrations.sign(self._group_payload(batch, metadata_list, new_records))
+            await self._commit(partial(self._store, [registration], encrypted, keep), [*map(len, contents)])
+        return registration
 
     async def upload_corrections(
         self, metadata_list: Sequence[RecordMetadata], contents: Sequence[bytes], keep: Callable[[list[bytes]], None]
@@ -412,16 +391,13 @@ class UploadService:
         """
         tags = [await self._labels.for_record(each.patient, each.sensitivities) for each in metadata_list]
 
-        def store() -> tuple[list[PendingRegistration], list[RecordMetadata]]:
-            completed = [*map(self.complete_metadata, metadata_list)]
-            with ExitStack() as files:
-                encrypted = [*map(partial(self._encrypt, files), completed, contents, strict=True)]
-                signed = [
-                    self.registrations.sign(self._registration(metadata, its_tags, each.commitment, each.pointer))
-                    for metadata, its_tags, each in zip(completed, tags, encrypted, strict=True)
-                ]
-                self._store(signed, encrypted, partial(keep_with_marks, _records_of(signed)))
-            return signed, completed
+        def encrypt_and_sign() -> tuple[list[_EncryptedContent], list[PendingRegistration]]:
+            completed = map(self.complete_metadata, metadata_list)
+            parts = [*map(partial(self._encrypt, files), completed, contents, strict=True)]
+            return parts, [
+                self.registrations.sign(self._registration(each.metadata, its_tags, each.commitment, each.pointer))
+                for its_tags, each in zip(tags, parts, strict=True)
+            ]
 
         def keep_with_marks(versions: list[bytes]) -> None:
             for version, metadata in zip(versions, metadata_list, strict=True):
@@ -429,8 +405,11 @@ class UploadService:
                 _mark_correction(self._data_keys, version, metadata.amends, withdraws=metadata.withdraws)
             keep(versions)
 
-        registrations, stored_metadata = await in_thread(store)
-        await self._submit(registrations, stored_metadata)
+        with ExitStack() as files:
+            encrypted, registrations = await in_thread(encrypt_and_sign)
+            keep_all = partial(keep_with_marks, _records_of(registrations))
+            await self._commit(partial(self._store, registrations, encrypted, keep_all), [*map(len, contents)])
+        await self._submit(registrations, [each.metadata for each in encrypted])
         return [
             UploadedRecord(each.records[0], each.transaction, len(content))
             for each, content in zip(registrations, contents, strict=True)

@@ -5,10 +5,11 @@ from unittest.mock import AsyncMock
 
 import hl7
 import pytest
+from msgspec.structs import replace
 
 from node.hospital.ehr.hl7 import inbox
 from node.hospital.ehr.hl7 import parked as parked_messages
-from node.hospital.ehr.hl7.inbox_queue import ROUTINE_MAX, InboxQueue
+from node.hospital.ehr.hl7.inbox_queue import ROUTINE_BYTES_MAX, ROUTINE_MAX, InboxQueue
 from node.hospital.ehr.hl7.inbox_store import InboxEntry, MessageFailure
 from node.hospital.ehr.hl7.mllp import DisconnectError
 from node.hospital.member.context import MemberContext
@@ -370,6 +371,14 @@ def test_an_admission_goes_before_other_patients_results_but_not_before_its_own(
     queue.put(entry(101, "new", kind="ADT"))
 
     assert [each.serial for each in start_all(queue)] == [99, 101]
+
+
+def test_fewer_large_results_run_at_once():
+    queue = InboxQueue()
+    for serial in range(10):
+        queue.put(replace(entry(serial, f"N{serial}"), size_bytes=ROUTINE_BYTES_MAX // 4))
+
+    assert len(start_all(queue)) == 4
 
 
 @pytest.mark.seeds(20)

@@ -1,0 +1,102 @@
+"""The members of a wave share threads and commits. Each still gets its own result, and nobody else waits for them."""
+
+import threading
+from functools import partial
+
+import pytest
+import trio
+
+from node.hospital.member import priorities, waves
+from node.hospital.member.batching import run_concurrently
+from node.hospital.member.priorities import Priority, at_priority
+from node.hospital.member.threads import in_thread, waves_of_this_run
+from node.hospital.member.waves import joining_waves
+from tests.support.api_server import until
+
+
+@pytest.fixture(autouse=True)
+def long_turns(monkeypatch):
+    monkeypatch.setattr(priorities, "TURN_S", 600)
+    monkeypatch.setattr(priorities, "WAIT_S_MAX", 600)
+
+
+async def as_member(function, *arguments):
+    with at_priority(Priority.FEED), joining_waves(lambda: True):
+        return await in_thread(function, *arguments)
+
+
+async def test_an_error_reaches_only_the_member_whose_call_has_raised_it():
+    async def divide(by):
+        try:
+            return await as_member(lambda: 6 // by)
+        except ZeroDivisionError:
+            return "error"
+
+    assert await run_concurrently([partial(divide, by) for by in (1, 0, 3)]) == [6, "error", 2]
+
+
+@pytest.mark.parametrize("priority", [Priority.READER, Priority.FEED], ids=["reader", "admission"])
+async def test_a_wave_gives_way_after_its_current_call(priority):
+    may_end = threading.Event()
+    begun = []
+
+    def work(name):
+        begun.append(name)
+        may_end.wait(600)
+
+    async def urgent():
+        with at_priority(priority):
+            async with priorities.thread_turn():
+                await until(may_end.is_set)
+                await trio.testing.wait_all_tasks_blocked(0.05)
+                begun.append("urgent")
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(3):
+            nursery.start_soon(as_member, work, "member")
+        await until(lambda: bool(begun))
+        nursery.start_soon(urgent)
+        await trio.testing.wait_all_tasks_blocked()
+        may_end.set()
+
+    assert begun == ["member", "urgent", "member", "member"]
+
+
+async def test_a_cancelled_member_learns_of_a_write_that_has_begun_and_no_other_is_made():
+    may_end = threading.Event()
+    begun = []
+    returned = []
+
+    def write(name):
+        begun.append(name)
+        may_end.wait(600)
+        return name
+
+    async def member(name):
+        returned.append(await as_member(write, name))
+
+    async with trio.open_nursery() as nursery:
+        for name in "abc":
+            nursery.start_soon(member, name)
+        await until(lambda: bool(begun))
+        nursery.cancel_scope.cancel()
+        with trio.CancelScope(shield=True):
+            await trio.testing.wait_all_tasks_blocked()
+        may_end.set()
+
+    assert len(begun) == 1
+    assert returned == begun
+
+
+async def test_members_that_never_stop_calling_do_not_keep_a_wave_from_its_commit(monkeypatch):
+    monkeypatch.setattr(waves, "GATHER_S_MAX", 0.01)
+
+    async def call_for_ever():
+        while True:
+            await as_member(int)
+
+    with trio.fail_after(60):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(call_for_ever)
+            await waves_of_this_run().gather()
+            nursery.cancel_scope.cancel()
