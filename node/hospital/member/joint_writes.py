@@ -26,7 +26,7 @@ class JointWriter:
         It must be quick, and change only rows. No lock that it takes lasts until the commit.
         """
         with trio.CancelScope(shield=True):  # Another task may write it, and then its caller must know.
-            # A task that is no member of a wave does not wait for that wave's commit.
+            # A task that is no rider of a wave does not wait for that wave's commit.
             result = await self._batcher.ask(is_in_wave(), function, lambda all_: in_thread(self._write_all, all_))
         if isinstance(result, Exception):
             raise result

@@ -31,7 +31,7 @@ def disk_thread_limiter() -> trio.CapacityLimiter:
 
 
 def waves_of_this_run() -> Waves:
-    """Return the queue in which the members of waves wait for a thread."""
+    """Return the queue in which the riders of waves wait for a thread."""
     try:
         return _waves.get()
     except LookupError:

@@ -1,16 +1,17 @@
 """Lets a backlog go through the node in waves. A change of thread, a commit and a block each cost more than a result.
 
-A *member* is the task that stores or converts one message while others do the same for other charts. It runs the same
+A *rider* is the task that stores or converts one message while others do the same for other charts. It runs the same
 code as a message that comes alone, under the same locks, and gets its own results and errors. So a wave changes only
-when things happen. Nothing of it is stored, and no member's call returns before its write is as durable as ever.
+when things happen. Nothing of it is stored, and a write is as durable when it returns as without a wave.
 
-* The blocking calls of all members wait in one queue, and one thread works through it. That is a *turn*. Its members
+* The blocking calls of all riders wait in one queue, and one thread works through it. That is a *turn*. Its riders
   go on together, so their next calls, the next *stage*, share a turn again.
-* Before it stores new records, a member *gathers*: it waits until the queue is empty. Then all who have gathered share
+* Before it stores new records, a rider *gathers*: it waits until the queue is empty. Then all who have gathered share
   a commit (``joint_writes``) and a submission, and so a block.
-* Nobody counts the members. One that waits for a lock, the ledger or the EHR has no call in the queue, and goes with a
+* Nobody counts the riders. One that waits for a lock, the ledger or the EHR has no call in the queue, and goes with a
   later wave. A slow call keeps its thread, and the queue goes on in another one.
 * A turn is one call of a feed (``priorities``). It ends as soon as a reader or an admission needs a thread.
+* A rider for which somebody else waits *leaves* the wave: its call goes first, and it stops gathering.
 
 Example: results wait for the charts A, B and C, and then a correction for A. The three results are read in one turn,
 planned in another, and so on, and take one block. The correction begins when the result before it has left the inbox.
@@ -19,7 +20,7 @@ It shares a block with the facts of B and C.
 
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar, copy_context
 from functools import partial
 from threading import Event
@@ -30,21 +31,21 @@ import trio
 from node.hospital.member import priorities
 from node.hospital.member.priorities import Priority, at_priority, current_priority, thread_turn
 
-MEMBERS_MAX = 32
+RIDERS_MAX = 32
 """So many messages are stored at once, and as many are converted. Each holds its chart's lock while it gathers."""
 GATHER_S_MAX = 2.0
 """Messages that store nothing could keep the queue busy for good."""
 _THREADS_MAX = 8
 """Calls that hang leave the other threads to the readers."""
 _STEPS_TO_NEXT_CALL = 12
-"""A member passes some checkpoints between two calls. One that needs more only misses this wave."""
+"""A rider passes some checkpoints between two calls. One that needs more only misses this wave."""
 
 _may_join = ContextVar[Callable[[], bool]]("may_join", default=bool)
 
 
 @contextmanager
 def joining_waves(condition: Callable[[], bool]) -> Iterator[None]:
-    """Make this task a member whenever a condition holds, and it has the priority of a feed."""
+    """Make this task a rider whenever a condition holds, and it has the priority of a feed."""
     token = _may_join.set(condition)
     try:
         yield
@@ -52,16 +53,23 @@ def joining_waves(condition: Callable[[], bool]) -> Iterator[None]:
         _may_join.reset(token)
 
 
+def leaving_waves(condition: Callable[[], object]) -> AbstractContextManager[None]:
+    """Take this task out of its wave whenever a condition holds."""
+    may_join = _may_join.get()
+    return joining_waves(lambda: may_join() and not condition())
+
+
 def is_in_wave() -> bool:
-    """Tell whether this task is a member now."""
+    """Tell whether this task is a rider now."""
     return _may_join.get()() and current_priority(Priority.READER) is Priority.FEED
 
 
 class _Call[T]:
-    """A member's call. ``ended`` is set when its turn has ended."""
+    """A rider's call. ``ended`` is set when its turn has ended."""
 
     def __init__(self, function: Callable[[], T]) -> None:
         self.ended = trio.Event()
+        self.is_rider = _may_join.get()
         self.error: BaseException | None = None
         self._function = partial(copy_context().run, function)
 
@@ -81,14 +89,14 @@ class _Call[T]:
 
 
 class Waves:
-    """The queue of the members in one trio run."""
+    """The queue of the riders in one trio run."""
 
     def __init__(self, limiter: trio.CapacityLimiter) -> None:
         """The turns take their threads from ``limiter``."""
         self._limiter = limiter
         self._threads = trio.Semaphore(_THREADS_MAX)
         self._queue = deque[_Call[Any]]()
-        self._gathered = trio.lowlevel.ParkingLot()
+        self._gathered = dict[trio.Event, Callable[[], bool]]()
         self._gathered_until = 0.0
         self._is_running = False
 
@@ -108,11 +116,13 @@ class Waves:
         return call.result()
 
     async def gather(self) -> None:
-        """Wait until no member has a call in the queue."""
+        """Wait until no rider has a call in the queue."""
         if not self._gathered:
             self._gathered_until = trio.current_time() + GATHER_S_MAX
+        may_go_on = trio.Event()
+        self._gathered[may_go_on] = _may_join.get()
         self._start()
-        await self._gathered.park()
+        await may_go_on.wait()
 
     def _withdraw(self, call: _Call[Any]) -> bool:
         with suppress(ValueError):
@@ -129,23 +139,37 @@ class Waves:
         with at_priority(Priority.FEED):
             async with trio.open_nursery() as nursery:
                 while self._queue or self._gathered:
-                    await self._let_members_go_on()
-                    if not self._queue or trio.current_time() >= self._gathered_until:
-                        self._gathered.unpark_all()
+                    await self._let_riders_go_on()
+                    self._end_gathering()
+                    self._put_leaving_first()
                     if self._queue:
                         await self._take_turn(nursery)
                 self._is_running = False
 
-    async def _let_members_go_on(self) -> None:
+    async def _let_riders_go_on(self) -> None:
         for _ in range(_STEPS_TO_NEXT_CALL):
             await trio.lowlevel.checkpoint()
+
+    def _end_gathering(self) -> None:
+        is_over = not self._queue or trio.current_time() >= self._gathered_until
+        for may_go_on, is_rider in [*self._gathered.items()]:
+            if is_over or not is_rider():
+                del self._gathered[may_go_on]
+                may_go_on.set()
+
+    def _put_leaving_first(self) -> None:
+        for call in self._queue.copy():
+            if not call.is_rider() and self._withdraw(call):
+                self._queue.appendleft(call)
 
     async def _take_turn(self, nursery: trio.Nursery) -> None:
         """Return when the turn has ended, or has left its thread to a slow call."""
         turn = _Turn(self._queue)
         await self._threads.acquire()
+        asked_at = trio.current_time()
         await nursery.start(self._run_turn, turn)
-        with trio.move_on_after(priorities.TURN_S):
+        # It stands for many calls. So on a node that is busy with readers, it may last as long as it has waited.
+        with trio.move_on_after(max(priorities.TURN_S, trio.current_time() - asked_at)):
             await turn.ended.wait()
         turn.is_over.set()
         with trio.move_on_after(priorities.TURN_S):

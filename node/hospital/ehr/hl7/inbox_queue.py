@@ -12,10 +12,10 @@ from collections.abc import Iterable
 from heapq import heappop, heappush
 
 from node.hospital.ehr.hl7.inbox_store import InboxEntry
-from node.hospital.member.waves import MEMBERS_MAX
+from node.hospital.member.waves import RIDERS_MAX
 
 URGENT_MAX = 16
-ROUTINE_MAX = MEMBERS_MAX
+ROUTINE_MAX = RIDERS_MAX
 ROUTINE_BYTES_MAX = 64 << 20
 """Limits memory: no further routine message begins while those that run have this size."""
 

@@ -49,7 +49,7 @@ from node.hospital.member.joint_writes import JointWriter
 from node.hospital.member.patient_worker import PersistentPatientWorker
 from node.hospital.member.priorities import Priority, at_priority, current_priority
 from node.hospital.member.threads import in_thread
-from node.hospital.member.waves import MEMBERS_MAX, joining_waves
+from node.hospital.member.waves import RIDERS_MAX, joining_waves
 from node.hospital.member.workers import CommittedBlock, LaneWorker, run_jobs_concurrently
 from node.hospital.records.derivation.allergy_labels import find_outdated_labels
 from node.hospital.records.derivation.cache import ConversionCache
@@ -211,7 +211,9 @@ class RecordConverter:
 
     async def _convert_one(self, patient: bytes, first: bytes, cache: ConversionCache) -> set[bytes]:
         """Return the other originals that must be converted again."""
-        if (planned := await in_thread(self._plan, patient, first, cache)) is None:
+        with deferred_fsync():  # Its statements are durable before the ledger gets a record, or the row is done.
+            planned = await in_thread(self._plan, patient, first, cache)
+        if planned is None:
             return set()
         components = self._components
         chart, plan = planned
@@ -441,7 +443,7 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
         self._vault = vault
         self._converter = RecordConverter(components)
         self._table = DerivationTable(self._data_keys)
-        self._slots = trio.CapacityLimiter(MEMBERS_MAX)
+        self._slots = trio.CapacityLimiter(RIDERS_MAX)
         self._large_slots = trio.CapacityLimiter(2)
 
     @override

@@ -13,6 +13,7 @@ from node.hospital.member.batching import SubmissionBarrier
 from node.hospital.member.custodian import CommitFeed
 from node.hospital.member.priorities import Priority, at_priority, current_priority
 from node.hospital.member.unknown_codes import UnknownCodeCounts
+from node.hospital.member.waves import is_in_wave, leaving_waves
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.record_provenance import RecordProvenance
 from node.hospital.records.ingest.classification import ClassificationReviewer
@@ -73,8 +74,8 @@ class PatientIngestLocks:
     """
 
     def __init__(self) -> None:
-        self._locks = WeakValueDictionary[bytes, trio.Lock]()
-        self._conversion_locks = WeakValueDictionary[bytes, trio.Lock]()
+        self._locks = WeakValueDictionary[bytes, _ChartLock]()
+        self._conversion_locks = WeakValueDictionary[bytes, _ChartLock]()
         self._gathering = SubmissionBarrier()
 
     async def gather(self) -> None:
@@ -89,7 +90,7 @@ class PatientIngestLocks:
             IngestError: earlier requests have taken too long.
         """
         priority = current_priority(Priority.FEED)
-        async with _holding(self._locks.setdefault(patient, trio.Lock())):
+        async with self._locks.setdefault(patient, _ChartLock()).holding():
             # A backfill fills its own blocks, so nobody waits for it.
             with at_priority(priority), nullcontext() if priority is Priority.BACKFILL else self._gathering.preparing():
                 yield
@@ -99,20 +100,33 @@ class PatientIngestLocks:
 
         A conversion holds this throughout, and ``wait`` only for each step. So new messages are stored meanwhile.
         """
-        return _holding(self._conversion_locks.setdefault(patient, trio.Lock()))
+        return self._conversion_locks.setdefault(patient, _ChartLock()).holding()
 
 
-@asynccontextmanager
-async def _holding(lock: trio.Lock) -> AsyncIterator[None]:
-    with trio.move_on_after(TURN_WAIT_S) as waiting:
-        await lock.acquire()
-    if waiting.cancelled_caught:
-        detail = f"other records of this patient have kept the node busy for {TURN_WAIT_S:g} s"
-        raise IngestError(IngestErrorKind.BUSY, "http.busy", detail)
-    try:
-        yield
-    finally:
-        lock.release()
+class _ChartLock:
+    """Its holder leaves its wave while a task outside the waves waits for it, such as an emergency's admission."""
+
+    def __init__(self) -> None:
+        self._lock = trio.Lock()
+        self._outsider_count = 0
+
+    @asynccontextmanager
+    async def holding(self) -> AsyncIterator[None]:
+        is_outsider = not is_in_wave()
+        self._outsider_count += is_outsider
+        try:
+            with trio.move_on_after(TURN_WAIT_S) as waiting:
+                await self._lock.acquire()
+        finally:
+            self._outsider_count -= is_outsider
+        if waiting.cancelled_caught:
+            detail = f"other records of this patient have kept the node busy for {TURN_WAIT_S:g} s"
+            raise IngestError(IngestErrorKind.BUSY, "http.busy", detail)
+        try:
+            with leaving_waves(lambda: self._outsider_count):
+                yield
+        finally:
+            self._lock.release()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

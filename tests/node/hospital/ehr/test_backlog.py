@@ -4,7 +4,9 @@ import json
 import math
 import re
 import threading
+import time
 from collections import Counter
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from itertools import count
 from random import Random
@@ -17,6 +19,8 @@ from caretrace.protocol.members import ReplaceKeys
 from caretrace.protocol.people import ChooseMember
 from caretrace.protocol.transaction import decode_transaction
 from node.hospital.member import priorities, waves
+from node.hospital.member.priorities import Priority, at_priority
+from node.hospital.member.threads import in_thread, waves_of_this_run
 from node.hospital.records.derivation.converter import RecordConverter
 from node.hospital.records.ingest import executor
 from node.hospital.records.ingest.registrations import RecordRegistrationWorker
@@ -155,7 +159,8 @@ async def test_a_backlog_needs_as_many_blocks_syncs_and_threads_for_four_charts_
     of_two = await cost_of(for_all(report(2, 2))[:2])
     of_four = await cost_of(for_all(report(3, 3)))
 
-    assert (of_two["blocks"], of_two["syncs"]) == (of_four["blocks"], of_four["syncs"]) == (2, 3)
+    # The syncs are those of the messages, their facts and their last marks, and that of the worker's start.
+    assert (of_two["blocks"], of_two["syncs"]) == (of_four["blocks"], of_four["syncs"]) == (2, 4)
     assert of_four["threads"] < 1.3 * of_two["threads"]
 
 
@@ -259,20 +264,42 @@ async def test_a_chart_whose_disk_hangs_holds_up_no_other(town, monkeypatch):
     assert await results_of_all(town) == [["Potassium 1"]] * 4
 
 
-async def test_an_admission_and_the_result_before_it_do_not_wait_for_a_wave(town, monkeypatch):
-    wave_may_end = trio.Event()
-    monkeypatch.setattr(waves.Waves, "gather", lambda _: wave_may_end.wait())
-    admission = hl7_message("ADT^A01", "PV1|1|E", "AL1|1|DA|^Penicillin")
-    inbox = town.north.ehr.inbox
-    await receive(town, *for_all(report(1, 1)), admission)
+@asynccontextmanager
+async def endless_wave():
+    """A rider that never stops calling keeps the others gathering."""
+
+    async def call_for_ever():
+        with at_priority(Priority.FEED), waves.joining_waves(lambda: True):
+            while True:
+                await in_thread(time.sleep, 0.001)
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(inbox.step)
-        await until(lambda: inbox.outcomes["stored"] == 2)
-        assert {each.mrns[0][-4:] for each in inbox._queue.entries.values()} == {"5001", "5002", "5003"}
-        wave_may_end.set()
+        nursery.start_soon(call_for_ever)
+        yield nursery
+        nursery.cancel_scope.cancel()
 
-    assert inbox.outcomes == {"stored": 5}
+
+@pytest.mark.parametrize("stage", ["storing", "converting"])
+async def test_an_admission_waits_for_its_patient_s_result_but_not_for_that_result_s_wave(town, stage):
+    inbox = town.north.ehr.inbox
+    await (receive if stage == "storing" else store)(town, *for_all(report(1, 1)))
+    before = inbox.outcomes["stored"]
+    gathered = waves_of_this_run()._gathered
+
+    async with endless_wave() as nursery:
+        nursery.start_soon(inbox.run)
+        nursery.start_soon(town.north.conversions.run)
+        await soon(lambda: len(gathered) == 4)
+        await receive(town, hl7_message("ADT^A01", "PV1|1|E", "AL1|1|DA|^Penicillin"))
+        await soon(lambda: inbox.outcomes["stored"] == before + (2 if stage == "storing" else 1))
+
+        assert len(gathered) >= 3
+
+
+async def soon(condition):
+    with trio.fail_after(60):
+        while not condition():  # noqa: ASYNC110
+            await trio.sleep(0.005)
 
 
 @pytest.mark.slow

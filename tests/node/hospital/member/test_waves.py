@@ -1,4 +1,4 @@
-"""The members of a wave share threads and commits. Each still gets its own result, and nobody else waits for them."""
+"""The riders of a wave share threads and commits. Each still gets its own result, and nobody else waits for them."""
 
 import threading
 from functools import partial
@@ -20,15 +20,15 @@ def long_turns(monkeypatch):
     monkeypatch.setattr(priorities, "WAIT_S_MAX", 600)
 
 
-async def as_member(function, *arguments):
+async def as_rider(function, *arguments):
     with at_priority(Priority.FEED), joining_waves(lambda: True):
         return await in_thread(function, *arguments)
 
 
-async def test_an_error_reaches_only_the_member_whose_call_has_raised_it():
+async def test_an_error_reaches_only_the_rider_whose_call_has_raised_it():
     async def divide(by):
         try:
-            return await as_member(lambda: 6 // by)
+            return await as_rider(lambda: 6 // by)
         except ZeroDivisionError:
             return "error"
 
@@ -53,16 +53,16 @@ async def test_a_wave_gives_way_after_its_current_call(priority):
 
     async with trio.open_nursery() as nursery:
         for _ in range(3):
-            nursery.start_soon(as_member, work, "member")
+            nursery.start_soon(as_rider, work, "rider")
         await until(lambda: bool(begun))
         nursery.start_soon(urgent)
         await trio.testing.wait_all_tasks_blocked()
         may_end.set()
 
-    assert begun == ["member", "urgent", "member", "member"]
+    assert begun == ["rider", "urgent", "rider", "rider"]
 
 
-async def test_a_cancelled_member_learns_of_a_write_that_has_begun_and_no_other_is_made():
+async def test_a_cancelled_rider_learns_of_a_write_that_has_begun_and_no_other_is_made():
     may_end = threading.Event()
     begun = []
     returned = []
@@ -72,12 +72,12 @@ async def test_a_cancelled_member_learns_of_a_write_that_has_begun_and_no_other_
         may_end.wait(600)
         return name
 
-    async def member(name):
-        returned.append(await as_member(write, name))
+    async def rider(name):
+        returned.append(await as_rider(write, name))
 
     async with trio.open_nursery() as nursery:
         for name in "abc":
-            nursery.start_soon(member, name)
+            nursery.start_soon(rider, name)
         await until(lambda: bool(begun))
         nursery.cancel_scope.cancel()
         with trio.CancelScope(shield=True):
@@ -88,12 +88,12 @@ async def test_a_cancelled_member_learns_of_a_write_that_has_begun_and_no_other_
     assert returned == begun
 
 
-async def test_members_that_never_stop_calling_do_not_keep_a_wave_from_its_commit(monkeypatch):
+async def test_riders_that_never_stop_calling_do_not_keep_a_wave_from_its_commit(monkeypatch):
     monkeypatch.setattr(waves, "GATHER_S_MAX", 0.01)
 
     async def call_for_ever():
         while True:
-            await as_member(int)
+            await as_rider(int)
 
     with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
