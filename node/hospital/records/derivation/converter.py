@@ -213,10 +213,13 @@ class RecordConverter:
         """Return the other originals that must be converted again."""
         with deferred_fsync():  # Its statements are durable before the ledger gets a record, or the row is done.
             planned = await in_thread(self._plan, patient, first, cache)
-        if planned is None:
-            return set()
+        return await self._carry_out(first, *planned, cache) if planned else set()
+
+    async def _carry_out(
+        self, first: bytes, chart: IngestRecordLookup, plan: ConversionPlan, cache: ConversionCache
+    ) -> set[bytes]:
         components = self._components
-        chart, plan = planned
+        patient = chart.patient
         made = list[tuple[str, UploadedRecord | None]]()
         for start in range(0, len(plan.deliveries), REGISTERED_MAX):
             async with components.patient_locks.wait(patient):
