@@ -281,6 +281,9 @@ def _markup(path: Path, content: bytes) -> tuple[list[RawResource | None], Any]:
         raise BundleError(f"{path} is neither FHIR nor a CDA document")
     if CDA_ID in document:
         person = {name: value for name, value in document["contained"][0].items() if name != "id"}
+        if not identifier_pairs_of(person):
+            hint = "caretrace record add takes it, if its name and birth date fit the patient"
+            raise BundleError(f"{path} has no identifier of its patient, which an import needs", hint)
         return [RawResource("Patient", json.dumps(person).encode()), RawResource("Composition", content)], None
     if document["resourceType"] != "Bundle":
         return [RawResource(printable(str(document["resourceType"])), content)], None

@@ -289,6 +289,24 @@ async def test_a_confirmed_file_matches_no_other_hospitals_did_with_the_chart_of
         assert not north.node.ehr.index.person_of(north.chart("101")).same
 
 
+@pytest.mark.parametrize(("given", "refusal"), [("Ada", None), ("Eva", "patient.another")])
+@in_region
+async def test_a_cda_document_without_an_mrn_is_not_imported_but_added_if_its_name_fits(north, given, refusal):
+    (path := north.region.folder / "letter.xml").write_text(
+        '<ClinicalDocument xmlns="urn:hl7-org:v3"><recordTarget><patientRole><id nullFlavor="UNK"/><patient>'
+        f'<name><given>{given}</given><family>Berg</family></name><birthTime value="19600102"/>'
+        "</patient></patientRole></recordTarget></ClinicalDocument>"
+    )
+    async with entrances_of(north) as way:
+        await register(north, "101")
+
+        imported = await way.type("record", "import", str(path), "--patient", way.did("101"), exit_code=1)
+        added = await way.type("record", "add", str(path), "--patient", way.did("101"), exit_code=int(bool(refusal)))
+
+        assert "caretrace record add" in imported["error"]["hint"]
+        assert added.get("error", {}).get("code") == refusal
+
+
 @in_region
 async def test_a_second_mrn_in_a_file_finds_her_although_the_file_changes_nothing_else(north):
     async with entrances_of(north) as way:
