@@ -39,7 +39,7 @@ export default {
   'activity.lettersElsewhere': 'Some of these records are not listed in this account, and cannot be named here.',
   'activity.noLetters': 'No letter or note was among them.',
   'activity.find': 'Find',
-  'activity.andMore': '{what}, and more',
+  'activity.andMore': '{what} and more',
   'activity.refused': 'refused',
   'activity.withoutName': 'Without your name',
   'activity.ownAndPatients': 'Visits by the patient or by you',

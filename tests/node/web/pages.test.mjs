@@ -363,7 +363,7 @@ test('the first page names who has access, and what was added this week', async 
 });
 
 test('the first page has a letter that is older than the many records that were made from it', async () => {
-  const added = (record, category) => ({ record, category, time: new Date().toISOString(), tags: ['t-1'] });
+  const added = (record, category) => ({ record, category, time: new Date().toISOString(), waits_until: '2100-01-01T00:00:00Z' });
   const results = { records: Array.from({ length: 50 }, (_, i) => added(`r-${i}`, 'laboratory')), next: 'older' };
 
   const drawing = await home({ '/v1/records': (query) => (query.get('before') === 'older' ? { records: [added('r-letter', 'document')] } : results) });
@@ -375,8 +375,6 @@ const excluding = (what, status = 'active') => [{ kind: 'exclusion', status, pro
 for (const [what, about, rules, isNamed] of [
   ['an ordinary result', {}, [], true],
   ['a result that waits for a clinician', { waits_until: '2026-05-04T10:00:00Z' }, [], false],
-  ['a result about a sensitive topic', { tags: ['t-1'] }, [], false],
-  ['a genetic result', { categories: ['laboratory', 'genetics'] }, [], false],
   ['a result that may repeat a hidden one', {}, excluding({ records: ['r-2'] }), false],
   ['a result of a hidden kind', {}, excluding({ categories: ['laboratory'] }), false],
   ['a result that may be of hidden days', {}, excluding({ days: { start: '2026-01-01' } }), false],
@@ -393,6 +391,14 @@ for (const [what, about, rules, isNamed] of [
     assert.equal('naming' in list.dataset, isNamed);
   });
 }
+
+test('the first page opens no genetic result, and none whose label her hospital does not explain', async () => {
+  const { withoutSensitive } = await load('pages/records/new_names.js');
+  const [plain, ...others] = [{}, { categories: ['laboratory', 'genetics'] }, { tags: ['00'] }].map((more) => ({ patient: PIA, category: 'laboratory', tags: [], ...more }));
+  globalThis.fetch = async () => Response.json({}, { status: 404 });
+
+  assert.deepEqual(await withoutSensitive({ me: { kind: 'staff' }, network: {} }, [[plain, ...others]]), [[plain]]);
+});
 
 test('a study takes no place of a person on the first page', async () => {
   const look = (actor, day, more) => ({ count: 1, records: {}, newest: { ...LINE, origin: 'ledger', actor, actor_name: actor.slice(-2), time: `2026-05-0${day}T10:00:00Z`, ...more } });

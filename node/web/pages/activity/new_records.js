@@ -4,7 +4,7 @@
 import { get, nowS } from '../../js/node.js';
 import { words } from '../../words/words.js';
 import { WEEK_MS } from '../checked.js';
-import { categoriesOf, isStanding, shownKindsOf } from '../names.js';
+import { isStanding, shownKindsOf } from '../names.js';
 import { iconBadge, linkRow, rowList } from '../rows.js';
 import { briefKinds } from './cards.js';
 import { newestFirst } from './visits.js';
@@ -13,7 +13,7 @@ import { newestFirst } from './visits.js';
 
 const RECORDS_ASKED = 50;
 // A letter is older than the many records that are made from it. So a busy week gets a second, longer page.
-const RECORDS_OF_BUSY_WEEK = 500;
+const RECORDS_OF_BUSY_WEEK = 150;
 const TITLES_SHOWN = 2;
 // A record is in the first that has its kind. So many are `opened` for their titles: a letter or a scan may be large,
 // and a converted letter is two records.
@@ -27,14 +27,11 @@ const REST = { page: 'summary', icon: 'folder', opened: 0 };
 /** @param {Line} record */
 const groupOf = (record) => GROUPS.find(({ kind }) => shownKindsOf(record).includes(kind));
 
-/** @param {any} record */
-const isSensitive = (record) => record.tags?.length > 0 || categoriesOf(record).includes('genetics');
-
 /** @param {any} provision Whether it is about some records, and not only about people or purposes. */
 const selectsRecords = ({ records, categories, tags, days }) => [records, categories, tags].flat().length > 0 || Boolean(days.start || days.end);
 
 /** @param {{ opened: number, records: Line[] }} group A result that waits for a clinician would be refused at each visit. */
-const toOpen = ({ opened, records }) => records.filter((record) => !record.waits_until && !isSensitive(record)).slice(0, opened);
+const toOpen = ({ opened, records }) => records.filter((record) => !record.waits_until).slice(0, opened);
 
 /**
  * The ledger says this, so no record is opened.
@@ -58,12 +55,12 @@ export async function fetchAdded({ me }, charts) {
 /**
  * @param {{ page: string, icon: string, opened: number, records: Line[] }} group
  * @param {string[]} titles
+ * @param {number} count how many of its records were opened for them
  */
-function groupRow(group, titles = []) {
-  const { page, icon, records } = group;
+function groupRow({ page, icon, records }, titles = [], count = 0) {
   const kinds = briefKinds(records, 2);
   const what = titles.slice(0, TITLES_SHOWN).join(', ');
-  const named = what && (titles.length > TITLES_SHOWN || records.length > toOpen(group).length) ? words('activity.andMore', { what }) : what;
+  const named = what && (titles.length > TITLES_SHOWN || records.length > count) ? words('activity.andMore', { what }) : what;
   return linkRow({ href: `#records/${page}` }, { badge: iconBadge(icon), title: named || kinds[0].toUpperCase() + kinds.slice(1) });
 }
 
@@ -80,9 +77,13 @@ export function newRecords(here, added, rules) {
   const rows = groups.map((group) => groupRow(group));
   const list = rowList(rows, { id: 'new', heading: words('home.new') });
   async function addTitles() {
-    const { titlesOf } = await import('../records/new_names.js');
-    const titles = await titlesOf(here, groups.map(toOpen));
-    for (const [place, group] of groups.entries()) rows[place].replaceChildren(...groupRow(group, titles[place]).childNodes);
+    // She may sign out, or turn to her child's pages, meanwhile.
+    const { me, patient, names, hospitals, opened } = here;
+    const { titlesOf, withoutSensitive } = await import('../records/new_names.js');
+    const reader = { me, patient, names, hospitals, opened, network: await here.verify() };
+    const ordinary = await withoutSensitive(reader, groups.map(toOpen));
+    const titles = await titlesOf(reader, ordinary);
+    for (const [place, group] of groups.entries()) rows[place].replaceChildren(...groupRow(group, titles[place], ordinary[place].length).childNodes);
   }
   if (list && mayName && groups.flatMap(toOpen).length) {
     list.dataset.naming = '';
