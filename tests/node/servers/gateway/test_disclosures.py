@@ -174,9 +174,11 @@ async def test_an_exclusion_during_the_commit_withholds_only_its_record(
     assert matches_in(page) == sorted([names[0], names[2]])
 
 
-@pytest.mark.parametrize(("frozen", "loads", "found"), [(OTTO, 3, 3), (PIA, 6, 0)], ids=["another", "hers"])
-async def test_only_a_write_about_her_chart_has_the_policies_loaded_again(
-    names, south, chain, nodes, monkeypatch, frozen, loads, found
+@pytest.mark.parametrize(
+    ("change", "loads", "found"), [("another's freeze", 3, 3), ("her freeze", 6, 0), ("her new rule", 6, 3)]
+)
+async def test_only_a_change_of_her_chart_has_the_policies_loaded_again(
+    names, south, chain, nodes, monkeypatch, change, loads, found
 ) -> None:
     chain.grant(PIA, OF_SOUTH)
     chain.register(OTTO)
@@ -184,9 +186,13 @@ async def test_only_a_write_about_her_chart_has_the_policies_loaded_again(
     loaded = []
     load = PolicyLoader.load
     monkeypatch.setattr(PolicyLoader, "load", lambda *given: loaded.append(1) or load(*given))
-    freeze = partial(nodes["north"].chart_holds.freeze, frozen.key, DOUBT)
+    act = {
+        "another's freeze": partial(nodes["north"].chart_holds.freeze, OTTO.key, DOUBT),
+        "her freeze": partial(nodes["north"].chart_holds.freeze, PIA.key, DOUBT),
+        "her new rule": partial(chain.grant, PIA, provision(members=("east",), purposes=("TREAT",))),
+    }[change]
 
-    page = await while_pending(chain, partial(get, SEARCH), freeze)
+    page = await while_pending(chain, partial(get, SEARCH), act)
 
     assert (len(loaded), len(matches_in(page))) == (loads, found)
 
