@@ -3,8 +3,8 @@
 * This member signs only a list of which it would release every record. Otherwise it names the records that it
   withholds, and the reader signs the rest. So a withheld record does not count as read, and spends no use of a consent.
 * Keys leave only after the commit, and after each record has been checked again.
-* Lists that arrive together share a block. Full pages wait for each other, and so do short lists. A short list joins
-  the pages if its reader has one. But no list with an allergy waits for a page, and an emergency waits for nothing.
+* Lists that arrive together share a block. Full pages wait for each other, and take along the lists that are opened in
+  turns with them. The other lists wait only for each other. An allergy waits for no page, and an emergency for nothing.
 * A signed list releases its keys once.
 * A request of an outage takes the same steps, and ``outage`` gives it its trace.
 """
@@ -28,6 +28,7 @@ from node.hospital.records.release.outage import OutageLog
 from node.hospital.records.release.read_messages import (
     CONTENTS_BYTES_MAX,
     DISCLOSE_SERVICE,
+    GROUPED_READS_MAX,
     OUTAGE_DISCLOSE_SERVICE,
     DisclosedContent,
     DisclosureRequest,
@@ -35,7 +36,8 @@ from node.hospital.records.release.read_messages import (
     WithheldRecord,
 )
 from node.hospital.records.release.record_opener import PreparedKeyReleases
-from node.ledger.contracts.entries import PEOPLE, is_member_or_successor
+from node.ledger.contracts.emergency import CASE_COUNTS
+from node.ledger.contracts.entries import PEOPLE, Practitioner, is_member_or_successor
 from node.ledger.contracts.record_state import require_record
 from node.ledger.contracts.rule import ContractError, StateOverlay
 from node.ledger.contracts.signers import load_key_owner
@@ -44,7 +46,7 @@ from node.ledger.execution.includable import (
     check_method_in_protocol_version,
     decode_includable_transaction,
 )
-from node.ledger.views.access import predict_refused_reads
+from node.ledger.views.access import PractitionerChartRights, predict_refused_reads
 from node.ledger.views.disclosure import Disclosure, load_disclosure
 
 log = logging.getLogger("caretrace.custody")
@@ -154,15 +156,16 @@ class DisclosureService:
         draft.apply(expected.permit_writes())
         has_allergy = any(require_record(state, each).category == "allergy" for each in event.records)
         is_full = len(records) == DISCLOSED_MAX
-        joins_pages = DISCLOSED_MAX in self._lengths_requested_by(reader_key) and not has_allergy
+        is_emergency = self._is_emergency(event)
+        joins_pages = len(records) > GROUPED_READS_MAX and not has_allergy and self._has_page_under_way()
         gathering = self._pages if is_full or joins_pages else self._short_lists
         with gathering.preparing():
-            opened = await self._releases.opener.open_records(peer, records, draft, room_bytes)
+            is_urgent = has_allergy or is_emergency
+            opened = await self._releases.opener.open_records(peer, records, draft, room_bytes, is_urgent=is_urgent)
             if opened.withheld:
                 return _unsigned_response(_withheld_records(opened, records))
-            is_emergency = event.case is not None
             if not is_emergency and not (is_full and has_allergy):
-                await gathering.wait(sum(self._lengths_requested_by(reader_key)))
+                await gathering.wait(self._count_requested_by(reader_key))
         if transaction.body.chain_id == self.outage_log.chain_id:
             committed: Disclosure | None = await self.outage_log.trace_read(transaction)
         else:
@@ -174,13 +177,25 @@ class DisclosureService:
         opened = await self._releases.opener.check_again(peer, opened, committed.permit_writes())
         return self._release(committed, records, opened)
 
-    def _lengths_requested_by(self, reader_key: bytes) -> list[int]:
-        """Return the lengths of the lists that a reader waits for."""
-        return [
+    def _is_emergency(self, event: RecordsDisclosed) -> bool:
+        """Readers cite their emergency only if nothing else permits the read."""
+        state = self._context.state
+        reader = PEOPLE.get(state, event.requester)
+        if event.case is None and isinstance(reader, Practitioner) and CASE_COUNTS.get(state, event.patient):
+            now_ms = self._context.now_ms()
+            return PractitionerChartRights(state, event.requester, reader, event.patient, now_ms).is_emergency
+        return event.case is not None
+
+    def _has_page_under_way(self) -> bool:
+        return any(len(each.arguments.records) == DISCLOSED_MAX for each in self._under_way.values())
+
+    def _count_requested_by(self, reader_key: bytes) -> int:
+        """Count the records that a reader waits for. A chart's only allergy belongs into the block of its results."""
+        return sum(
             len(transaction.arguments.records)
             for transaction in self._under_way.values()
             if _reader_key_of(transaction) == reader_key
-        ]
+        )
 
     def _explain_refusal(self, transaction: Transaction, code: str) -> DisclosureResponse:
         """Name all records that the ledger refuses, because its outcome names only the first.

@@ -4,7 +4,8 @@ A read waits for a block between opening and release. A freeze or an opt-out may
 about other charts. The policies are *outdated*, and must be loaded again, after any of these:
 
 * A row that was read for them has been written or removed. That includes the rows that were missing.
-* The ledger has a new record or rule in one of the person's charts, or a new erasure for this member.
+* The ledger has a new record or rule in one of the person's charts.
+* She has asked to erase something that a loaded record repeats: a whole, a part, an original or another version.
 * The store has had any write, and a chart's restrictions now read differently. Their owners keep some in memory.
 """
 
@@ -13,6 +14,7 @@ from contextlib import contextmanager
 from typing import NamedTuple
 
 from caretrace.keys.encryption import Location
+from caretrace.protocol.erasure_certificate import HOLDERS
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.records.release.policy_factory import ReleasePolicyFactory
@@ -21,7 +23,7 @@ from node.hospital.records.store.held_records import OffLedgerRecordFactsReader
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.store import RowsRead
 from node.ledger.contracts.entries import PEOPLE, Person
-from node.ledger.contracts.record_state import ERASURE_COUNTS, require_record
+from node.ledger.contracts.record_state import load_versions, require_record
 
 
 class RecordLocationAndPolicy(NamedTuple):
@@ -40,7 +42,8 @@ class PolicyLoader:
         self._store = data_keys.store
         self._factory = factory
         self._writes = self._store.writes
-        self._erasures = ERASURE_COUNTS.get(context.state, context.member)
+        self._block_time_ms = context.ledger.head.header.time_ms
+        self._repeated = set[bytes]()
         self._rows = RowsRead()
         self._charts = set[bytes]()
         # A patient's entry changes with each new record or rule.
@@ -64,7 +67,11 @@ class PolicyLoader:
         if chart not in self._charts:
             self._note_entries(chart)
         kept = self._facts_reader.stored_info_of(record)
-        return RecordLocationAndPolicy(kept.location, self._policies.of_record(record, kept.facts), self)
+        policy = self._policies.of_record(record, kept.facts)
+        self._repeated.update(policy.facts.together)
+        for facts in policy.through_originals:
+            self._repeated.update(facts.together, load_versions(self._context.state, record))
+        return RecordLocationAndPolicy(kept.location, policy, self)
 
     def _note_entries(self, chart: bytes) -> None:
         """Each entry is read before anything that depends on it."""
@@ -87,9 +94,14 @@ class PolicyLoader:
         state = self._context.state
         return (
             self._rows.has_changed
-            or ERASURE_COUNTS.get(state, self._context.member) != self._erasures
+            or any(map(self._is_newly_erased, self._repeated))
             or any(PEOPLE.get(state, chart) != entry for chart, entry in self._patients.items())
         )
+
+    def _is_newly_erased(self, version: bytes) -> bool:
+        """A later block may have the time of the one before, so that time counts too."""
+        holders = HOLDERS.get(self._context.state, version)
+        return holders is not None and holders.requested_ms is not None and holders.requested_ms >= self._block_time_ms
 
     def _has_same_restrictions(self) -> bool:
         now = self._factory.for_request()

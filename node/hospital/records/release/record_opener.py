@@ -99,6 +99,7 @@ class RecordOpener:
         # Attack: a member announces requests that it never submits, to fill this node's memory.
         self._opened_early = deque[_OpenedEarly](maxlen=OPENED_EARLY_MAX)
         # Threads that open many records from a fast disk would pass the interpreter back and forth for each row.
+        # Allergies and emergencies do not queue here.
         self._opening = trio.Lock()
 
     async def find(self, record: bytes) -> RecordLocationAndPolicy:
@@ -153,11 +154,11 @@ class RecordOpener:
         return opened, withheld | failed
 
     async def open_records(
-        self, peer: str, accesses: Iterable[bytes], draft: StateReader, room_bytes: int
+        self, peer: str, accesses: Iterable[bytes], draft: StateReader, room_bytes: int, *, is_urgent: bool
     ) -> PreparedKeyReleases:
         """Check and open the records of the permits that a disclosure would give, which ``draft`` has."""
         records, withheld = await self._permits.wanted_records(peer, accesses, draft)
-        found = await self._open_all(peer, records, draft, {}, with_titles=False)
+        found = await self._open_all(peer, records, draft, {}, with_titles=False, is_urgent=is_urgent)
         ready, failed = split_by_outcome(found, room_bytes)
         return PreparedKeyReleases(ready, withheld | failed)
 
@@ -201,6 +202,7 @@ class RecordOpener:
         early: Mapping[bytes, OpenedRecord],
         *,
         with_titles: bool = True,
+        is_urgent: bool = False,
     ) -> dict[bytes, OpenedRecord | ReleaseRefusedError]:
         """Open the records of some permits, in their order. Those in ``early`` only get a new policy check."""
         found = dict[bytes, OpenedRecord | ReleaseRefusedError]()
@@ -236,7 +238,8 @@ class RecordOpener:
                     await done.wait()
             return done.is_set()
 
-        async with trio.open_nursery() as nursery, self._opening if len(records) > GROUPED_READS_MAX else nullcontext():
+        takes_turns = len(records) > GROUPED_READS_MAX and not (is_urgent or early)
+        async with trio.open_nursery() as nursery, self._opening if takes_turns else nullcontext():
             # Add threads only if the first one is slow. With a fast disk they would only delay each other, but an
             # object store may take half a second for each record.
             for _ in range(min(OPENED_AT_ONCE * math.ceil(len(records) / READS_MAX), len(records))):

@@ -204,9 +204,10 @@ async def test_the_pages_of_a_search_share_a_block_for_which_allergies_do_not_wa
     monkeypatch.setattr("node.hospital.records.release.disclosures.DISCLOSED_MAX", 10)
     monkeypatch.setattr("node.hospital.member.batching.GATHER_GROUPS_S", PATIENCE_S)
     patient = await north.create_patient("N-1")
-    names = await file(north, patient, range(25))
+    names = await file(north, patient, range(29))
     allergy = {"resourceType": "AllergyIntolerance", "patient": {"reference": f"Patient/{patient}"}}
-    await north.send(LABORATORY, "POST", "/AllergyIntolerance", json=allergy | {"code": {"text": "Latex"}})
+    for number in range(9):
+        await north.send(LABORATORY, "POST", "/AllergyIntolerance", json=allergy | {"code": {"text": f"Nut {number}"}})
     chain.grant(PIA, OF_SOUTH)
     get = await login(south)
     opener = nodes["north"].key_release.opener
@@ -214,19 +215,18 @@ async def test_the_pages_of_a_search_share_a_block_for_which_allergies_do_not_wa
     arrived = []
     has_allergies = trio.Event()
 
-    async def open_first_list_late(*given: Any) -> Any:
+    async def count_arrival(*given: Any, **options: Any) -> Any:
         arrived.append(1)
-        if len(arrived) == 1:
-            await has_allergies.wait()
-        return await open_records(*given)
+        return await open_records(*given, **options)
 
     async def read_allergies() -> httpx.Response:
-        await until(lambda: len(arrived) == 3)
-        found = await get(SEARCH.replace("Observation", "AllergyIntolerance"))
-        has_allergies.set()
+        async with opener._opening:  # As if a page took long to open.
+            await until(lambda: len(arrived) == 3)
+            found = await get(SEARCH.replace("Observation", "AllergyIntolerance"))
+            has_allergies.set()
         return found
 
-    monkeypatch.setattr(opener, "open_records", open_first_list_late)
+    monkeypatch.setattr(opener, "open_records", count_arrival)
     submitted = []
     commit = nodes["north"].key_release.servings.commit_envelope
 
@@ -238,7 +238,7 @@ async def test_the_pages_of_a_search_share_a_block_for_which_allergies_do_not_wa
 
     results, allergies = await run_both(partial(get, f"{SEARCH}&_count=200"), read_allergies)
 
-    assert (matches_in(results), len(matches_in(allergies))) == (sorted(names), 1)
+    assert (matches_in(results), len(matches_in(allergies))) == (sorted(names), 9)
     assert submitted == [False, True, True, True]
 
 
