@@ -55,11 +55,15 @@ async def in_thread[*Arguments, T](
     With ``reads_only``, a cancelled caller does not wait for the end of the call. So a node can stop at once.
     The thread waits for the journal once, at the end, when it holds no lock.
     """
-    if is_in_wave():
-        return await waves_of_this_run().call(partial(_call, function, arguments), reads_only=reads_only)
+    call = partial(_call, function, arguments)
+    alone = partial(_in_own_thread, call, reads_only=reads_only)
+    return await (waves_of_this_run().call(call, alone, reads_only=reads_only) if is_in_wave() else alone())
+
+
+async def _in_own_thread[T](call: Callable[[], T], *, reads_only: bool) -> T:
     async with thread_turn():
         return await trio.to_thread.run_sync(  # type: ignore[call-arg]  # The types are of an older trio.
-            _call, function, arguments, limiter=disk_thread_limiter(), abandon_on_cancel=reads_only
+            call, limiter=disk_thread_limiter(), abandon_on_cancel=reads_only
         )
 
 

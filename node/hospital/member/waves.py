@@ -10,8 +10,10 @@ when things happen. Nothing of it is stored, and a write is as durable when it r
   a commit (``joint_writes``) and a submission, and so a block.
 * Nobody counts the riders. One that waits for a lock, the ledger or the EHR has no call in the queue, and goes with a
   later wave. A slow call keeps its thread, and the queue goes on in another one.
-* A turn is one call of a feed (``priorities``). It ends as soon as a reader or an admission needs a thread.
-* A rider for which somebody else waits *leaves* the wave: its call goes first, and it stops gathering.
+* A turn is one call of a feed (``priorities``). It ends after its current call when a reader or an admission needs a
+  thread. Only a turn that has had to wait for those goes on, for about as long as it has waited.
+* A rider for which somebody else waits *leaves* the wave: it stops gathering, and its calls get threads of their own.
+  So a lock that riders hold across their calls must be a ``WaveLock``.
 
 Example: results wait for the charts A, B and C, and then a correction for A. The three results are read in one turn,
 planned in another, and so on, and take one block. The correction begins when the result before it has left the inbox.
@@ -19,14 +21,14 @@ It shares a block with the facts of B and C.
 """
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar, copy_context
-from functools import partial
 from threading import Event
 from typing import Any
 
 import trio
+lazy from trio_typing import TaskStatus
 
 from node.hospital.member import priorities
 from node.hospital.member.priorities import Priority, at_priority, current_priority, thread_turn
@@ -64,6 +66,38 @@ def is_in_wave() -> bool:
     return _may_join.get()() and current_priority(Priority.READER) is Priority.FEED
 
 
+class WaveLock:
+    """A fair lock whose holder leaves its wave while a task waits that is no rider, such as an admission."""
+
+    def __init__(self) -> None:
+        self._lock = trio.Lock()
+        self._waiting = list[Callable[[], bool]]()
+
+    async def acquire(self) -> None:
+        """Wait for the lock."""
+        is_rider = _may_join.get() if is_in_wave() else bool
+        self._waiting.append(is_rider)
+        try:
+            await self._lock.acquire()
+        finally:
+            self._waiting.remove(is_rider)
+        may_join = _may_join.get()
+        self._token = _may_join.set(lambda: may_join() and all(each() for each in self._waiting))
+
+    def release(self) -> None:
+        """Release it in the task that has acquired it."""
+        _may_join.reset(self._token)
+        self._lock.release()
+
+    async def __aenter__(self) -> None:
+        """Wait for the lock."""
+        await self.acquire()
+
+    async def __aexit__(self, *_: object) -> None:
+        """Release it."""
+        self.release()
+
+
 class _Call[T]:
     """A rider's call. ``ended`` is set when its turn has ended."""
 
@@ -71,11 +105,13 @@ class _Call[T]:
         self.ended = trio.Event()
         self.is_rider = _may_join.get()
         self.error: BaseException | None = None
-        self._function = partial(copy_context().run, function)
+        self.has_left = False
+        self._function = function
+        self._context = copy_context()
 
     def run(self) -> None:
         try:
-            self._value = self._function()
+            self._value = self._context.run(self._function)
         except BaseException as error:  # noqa: BLE001 - ``result`` raises it
             self.error = error
 
@@ -100,8 +136,11 @@ class Waves:
         self._gathered_until = 0.0
         self._is_running = False
 
-    async def call[T](self, function: Callable[[], T], *, reads_only: bool) -> T:
-        """Have a function called in a turn. Once it has begun, only a reading call can be abandoned."""
+    async def call[T](self, function: Callable[[], T], alone: Callable[[], Awaitable[T]], *, reads_only: bool) -> T:
+        """Have a function called in a turn. Once it has begun, only a reading call can be abandoned.
+
+        If the rider leaves before that, ``alone`` calls it instead.
+        """
         await trio.lowlevel.checkpoint_if_cancelled()
         call = _Call(function)
         self._queue.append(call)
@@ -113,7 +152,7 @@ class Waves:
                 raise
             with trio.CancelScope(shield=True):
                 await call.ended.wait()
-        return call.result()
+        return await alone() if call.has_left else call.result()
 
     async def gather(self) -> None:
         """Wait until no rider has a call in the queue."""
@@ -141,7 +180,7 @@ class Waves:
                 while self._queue or self._gathered:
                     await self._let_riders_go_on()
                     self._end_gathering()
-                    self._put_leaving_first()
+                    self._return_calls_of_leavers()
                     if self._queue:
                         await self._take_turn(nursery)
                 self._is_running = False
@@ -157,15 +196,19 @@ class Waves:
                 del self._gathered[may_go_on]
                 may_go_on.set()
 
-    def _put_leaving_first(self) -> None:
+    def _return_calls_of_leavers(self) -> None:
         for call in self._queue.copy():
             if not call.is_rider() and self._withdraw(call):
-                self._queue.appendleft(call)
+                call.has_left = True
+                call.ended.set()
 
     async def _take_turn(self, nursery: trio.Nursery) -> None:
         """Return when the turn has ended, or has left its thread to a slow call."""
         turn = _Turn(self._queue)
-        await self._threads.acquire()
+        with trio.move_on_after(priorities.TURN_S) as waiting:
+            await self._threads.acquire()
+        if waiting.cancelled_caught:  # All its threads hang. Riders must still be able to leave.
+            return
         asked_at = trio.current_time()
         await nursery.start(self._run_turn, turn)
         # It stands for many calls. So on a node that is busy with readers, it may last as long as it has waited.
@@ -176,7 +219,7 @@ class Waves:
             await turn.ended.wait()
         turn.deliver()
 
-    async def _run_turn(self, turn: _Turn, task_status: trio.TaskStatus[None]) -> None:
+    async def _run_turn(self, turn: _Turn, task_status: TaskStatus[None]) -> None:
         try:
             async with thread_turn() as is_awaited:
                 task_status.started()

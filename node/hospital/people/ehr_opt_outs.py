@@ -15,12 +15,12 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 
-import trio
 from msgspec import structs
 
 from node.formats.fhir.consent_forms import ConsentForms
 from node.formats.fhir.privacy_choices import TASK_READINGS, PrivacyChoice, Reading, opt_out_flags, read_again
 from node.hospital.member.threads import in_thread
+from node.hospital.member.waves import WaveLock
 from node.hospital.people.opt_out_rules import (
     StoredChoice,
     agree_with_flags,
@@ -51,7 +51,7 @@ class EhrOptOuts:
         self._rows = _CHOICES.open(data_keys)
         self._protections = protections
         self._wall_ms = wall_ms
-        self._recording = trio.Lock()
+        self._recording = WaveLock()
         self.forms = forms
         self.tasks = PartialRefusalStore(data_keys)
         self.arrivals = Counter[tuple[tuple[str, ...], str, Reading]]()

@@ -59,6 +59,7 @@ from node.hospital.member.custodian import (
 )
 from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.threads import in_thread
+from node.hospital.member.waves import WaveLock
 from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.identity_rules import compare
 from node.hospital.people.linked_charts import ChartRelationStore
@@ -352,7 +353,7 @@ class PatientRegistrar:
         self.protections = protections
         self.lost_mrns = ChartsMissingMrnStore(data_keys)
         self.checks = IdentityCheckStore(data_keys)
-        self._changing = trio.Lock()
+        self._changing = WaveLock()
 
     async def register(
         self,

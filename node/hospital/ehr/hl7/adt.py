@@ -20,7 +20,7 @@ Example: an A40 has 23 in PID-3 and 17 in MRG-1. The index gets the demographics
 
 import dataclasses
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import product
 from shlex import quote
@@ -93,8 +93,10 @@ class AdtHandler:
         zone = config.source.time_zone
         self.visits = VisitTracker(context, index, synchroniser, statements, progress.histories, zone)
 
-    async def carry_out(self, notice: Hl7Event, message: bytes) -> str:
+    async def carry_out(self, notice: Hl7Event, message: bytes, alike: Iterable[bytes]) -> str:
         """Act on each patient of a message that has passed ``check``, and store its content. Return the outcome.
+
+        ``Hl7MessageStore.store_message`` explains ``alike``.
 
         Raises:
             Hl7MessageError, PatientRegistrationError, VaultError: it is not done.
@@ -108,7 +110,7 @@ class AdtHandler:
             await self.visits.follow(notice, subject, subjects.index(subject), update_index)
             if self._synchroniser.kinds and (chart := await self._index.chart_of(*subject.mrns)):
                 await self._follow_news(notice, message, chart)
-        return await self._store.store_message(message, notice, [(each.mrns, each.report) for each in subjects])
+        return await self._store.store_message(message, notice, [(each.mrns, each.report) for each in subjects], alike)
 
     async def _correct_misread_names(self, subjects: Sequence[MessageSubject], message: bytes) -> None:
         """Replace a stored name that is an earlier reading of these very bytes. It would look like another person's."""

@@ -3,7 +3,8 @@
 A message is synced to the disk with an *entry*, which describes it and also stays in memory. It stays until it is
 *carried out*: applied to the patient index, the visits and the chart. A crash in between repeats that. A patient's
 messages run in their order of arrival, and those of different patients run together. Routine ones, such as results,
-go in waves (``member.waves``). An urgent message joins none, and neither do those that it waits for.
+go in waves (``member.waves``). An urgent message joins none, and neither do those that it waits for. Where more
+results wait for one patient than her wave has patients, the first takes the others along to the ledger.
 
 * While the ledger or the disk fails, the failure is *transient*. The message is tried again after five seconds, and its
   patient's later messages wait.
@@ -21,11 +22,13 @@ Example: a result comes for an MRN that has no chart and cannot get one yet, and
 passes it, and registers her. The result is then tried again, stored, and removed from the inbox.
 """
 
+import dataclasses
 import logging
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
+from itertools import takewhile
 from typing import NamedTuple, override
 
 import trio
@@ -52,9 +55,10 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.joint_writes import JointWriter
 from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.member.threads import in_thread
-from node.hospital.member.waves import joining_waves
+from node.hospital.member.waves import WaveLock, joining_waves
 from node.hospital.member.workers import SingleJobWorker
 from node.hospital.people.unclaimed import PatientRegistrar, PatientRegistrationError
+from node.hospital.records.derivation.first_reports import MESSAGE_BYTES_MAX, TOGETHER_MAX
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import (
     DataKeyDamagedError,
@@ -91,6 +95,16 @@ class InboxMetrics(NamedTuple):
     parked: int
     delay_s: float
     used: float
+
+
+def _is_routine_result(entry: InboxEntry) -> bool:
+    is_plain = not (entry.restricts_reads or entry.failure or entry.identifiers or entry.people)
+    return entry.kind == "ORU" and is_plain and entry.size_bytes <= MESSAGE_BYTES_MAX
+
+
+def _without_times(notice: Hl7Event) -> Hl7Event:
+    untimed = dataclasses.replace(notice, event_s=0, recorded_s=0, sent_s=0, occurred=None)
+    return dataclasses.replace(untimed, fingerprint="", is_correction=False)
 
 
 class Hl7Inbox(SingleJobWorker):
@@ -133,7 +147,7 @@ class Hl7Inbox(SingleJobWorker):
         self._removals = JointWriter(data_keys.store)
         self._is_loaded = False
         self._serial = 0
-        self._changing = trio.Lock()
+        self._changing = WaveLock()
         self._watchers = trio.lowlevel.ParkingLot()
 
     async def load(self) -> InboxQueue:
@@ -307,7 +321,7 @@ class Hl7Inbox(SingleJobWorker):
     async def _run(self, entry: InboxEntry) -> None:
         """Make one attempt at an entry that the caller has started in the queue."""
         try:
-            with at_priority(Priority.FEED), joining_waves(partial(self._queue.runs_with_others, entry)):
+            with at_priority(Priority.FEED), joining_waves(lambda: self._queue.others_in_wave(entry) > 0):
                 outcome = await self._attempt(entry)
             if isinstance(outcome, MessageFailure):
                 await self._record_failure(self._queue.entries[entry.id], outcome)
@@ -378,13 +392,24 @@ class Hl7Inbox(SingleJobWorker):
             await self._handler.visits.protect(mrn, reasons, event_s)
 
     async def _carry_out(self, entry: InboxEntry, notice: Hl7Event, message: bytes) -> str:
-        outcome = await self._handler.carry_out(notice, message)
+        behind = self._queue.behind(entry, TOGETHER_MAX - 1) if _is_routine_result(entry) else []
+        along = behind if len(behind) > self._queue.others_in_wave(entry) else []
+        outcome = await self._handler.carry_out(notice, message, self._read_alike(notice, along))
         # A corrected resend replaces the parked message.
         if self._queue.parked:
             for each in self._queue.of_mrns((*entry.mrns, *self._describer.people_in(notice.subjects))):
                 if each.is_parked and (each.content == entry.content or await self._is_mended_by(each, message)):
                     await self.discard(each.id, leaves_gap=False)
         return outcome
+
+    def _read_alike(self, notice: Hl7Event, entries: Iterable[InboxEntry]) -> Iterator[bytes]:
+        """Yield messages as long as they are results that say the same of their patient and visit. This blocks."""
+        with suppress(Hl7MessageError, VaultError, ValueError):  # That message's own turn reports it.
+            for entry in takewhile(_is_routine_result, entries):
+                found = self._read(entry)
+                if found is None or _without_times(found[0]) != _without_times(notice):
+                    return
+                yield found[1]
 
     async def _is_mended_by(self, parked: InboxEntry, message: bytes) -> bool:
         def compare() -> bool:

@@ -10,6 +10,7 @@ from bisect import bisect_left, insort
 from collections import Counter
 from collections.abc import Iterable
 from heapq import heappop, heappush
+from itertools import takewhile
 
 from node.hospital.ehr.hl7.inbox_store import InboxEntry
 from node.hospital.member.waves import RIDERS_MAX
@@ -106,9 +107,15 @@ class InboxQueue:
             entry = earlier
         return entry
 
-    def runs_with_others(self, entry: InboxEntry) -> bool:
-        """Tell whether a running entry is routine now, and other routine ones run too."""
-        return len(self._routine_sizes) > 1 and self._is_routine(entry)
+    def behind(self, entry: InboxEntry, count: int) -> list[InboxEntry]:
+        """Return up to ``count`` entries that will run right after one, as long as they have just its MRNs."""
+        places = {place for mrn in _queue_names(entry) for place in self._queues.get(mrn, [])[: count + 1]}
+        others = (self.entries[name] for _, name in sorted(places) if name != entry.id)
+        return [*takewhile(lambda each: each.mrns == entry.mrns and each.serial > entry.serial, others)][:count]
+
+    def others_in_wave(self, entry: InboxEntry) -> int:
+        """Count the routine entries that run beside a running one; none unless that one is routine now."""
+        return len(self._routine_sizes.keys() - {entry.id}) if self._is_routine(entry) else 0
 
     def _is_routine(self, entry: InboxEntry) -> bool:
         return not any(self._urgent_counts[mrn] for mrn in _queue_names(entry))

@@ -22,7 +22,7 @@ Example: only ORU is stored, and the EHR has no FHIR server. A result is ``store
 prescription in an RDE is ``discarded``, so the chart's medicines have a gap until it is sent again and stored.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import islice
 from typing import NamedTuple
@@ -61,6 +61,7 @@ from node.hospital.member.unknown_codes import UnknownCodeCounts
 from node.hospital.people import mpi
 from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.derivation.converter import RecordConverter
+from node.hospital.records.derivation.first_reports import TOGETHER_MAX
 from node.hospital.records.derivation.plan import UNREADABLE, fact_id_scope
 from node.hospital.records.derivation.planning.repeated_messages import reverses_last_word
 from node.hospital.records.derivation.retractor import FactRetractor
@@ -73,6 +74,7 @@ from node.hospital.records.ingest.uploads import RecordMetadata, UploadError
 from node.hospital.records.labels.service import InvalidLabelError, LabelKeyUnavailableError
 from node.hospital.records.release.release_policy import FROZEN
 from node.hospital.records.store.derivation_table import ConversionRoleFlags, DerivationTable, iter_chart_versions
+from node.hospital.vault.lru_cache import BoundedCache
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_versions
 from node.settings.config import EhrSettings
@@ -83,6 +85,8 @@ _EVENT_ONLY = "event_only"
 """The message has only updated a patient or a visit, or announced news on the FHIR server."""
 _AWAITED_VERSIONS_MAX = 64
 """A cancellation that is not converted yet is among a chart's newest records."""
+_STORED_EARLY_MAX = 2 * TOGETHER_MAX * TOGETHER_MAX
+"""Fewer than ``TOGETHER_MAX`` routine messages take others along at once, and at most as many urgent ones."""
 _ORDERS = {"ServiceRequest"}
 _ADMINISTRATIVE_KINDS = ("BAR", "DFT", "OMG", "OMI", "OML", "ORM", "SIU")
 """Bills, orders and appointments. Their diagnoses, allergies and observations only repeat the chart."""
@@ -163,11 +167,18 @@ class Hl7MessageStore:
         self._discarded = DiscardedMessages(self._data_keys)
         self._repeats = RepeatedAdtFilter(self._data_keys)
         self._arriving_after_move = set[tuple[bytes, str]]()
+        self._stored_early = BoundedCache[bytes, ClinicalMessage](_STORED_EARLY_MAX)
+        self._refused_together = BoundedCache[str, bool](_STORED_EARLY_MAX)
         self.embedded_cda_count = 0
         self.unknown_document_types = UnknownCodeCounts()
 
-    async def store_message(self, message: bytes, notice: Hl7Event, patients: Sequence[_Patient]) -> str:
+    async def store_message(
+        self, message: bytes, notice: Hl7Event, patients: Sequence[_Patient], alike: Iterable[bytes]
+    ) -> str:
         """Return a message's outcome when the ledger has it, or it is not to be stored.
+
+        ``alike`` are the messages that will come next with the same patient and visit, and so meet the same obstacles.
+        New ones are *stored early*, in order and in this one's transaction. Reading them blocks.
 
         Raises:
             Hl7MessageError, VaultError: it must be stored, and is not.
@@ -175,7 +186,8 @@ class Hl7MessageStore:
         is_wanted = notice.kind in map(str.upper, self._settings.mllp_store)
         if self._settings.fhir and not is_wanted:
             return _EVENT_ONLY
-        if (clinical := await in_thread(self._convert, message, notice.kind)) is None:
+        stored_early = self._stored_early.pop(message)
+        if (clinical := stored_early or await in_thread(self._convert, message, notice.kind)) is None:
             return _EVENT_ONLY if notice.kind == "ADT" else "ignored"
         mrns = {each for some, _ in patients for each in some}
         # Such a message has no allergy, diagnosis or result. Its only content is the Encounter.
@@ -186,7 +198,7 @@ class Hl7MessageStore:
         if is_only_stay and (len(patients) != 1 or not await self._index.chart_of(*mrns)):
             return _EVENT_ONLY
         try:
-            outcome = await self._store(clinical, notice, patients)
+            outcome = "stored" if stored_early else await self._store(clinical, notice, patients, alike)
         except Hl7MessageError as error:
             if error.is_transient:
                 raise
@@ -244,7 +256,9 @@ class Hl7MessageStore:
             await report_feed_problem(self._progress, problem)
         return "discarded" if types else "ignored"
 
-    async def _store(self, clinical: ClinicalMessage, notice: Hl7Event, patients: Sequence[_Patient]) -> str:
+    async def _store(
+        self, clinical: ClinicalMessage, notice: Hl7Event, patients: Sequence[_Patient], alike: Iterable[bytes]
+    ) -> str:
         if len({mrns[0] for mrns, _ in patients}) != 1:
             raise Hl7MessageError(INVALID, "a message with clinical content must have one patient")
         mrns, report = patients[0]
@@ -267,7 +281,7 @@ class Hl7MessageStore:
             stated = await in_thread(statements_in, clinical.content, clinical.conversions[0], mrns[0], notice.visit)
             if await in_thread(self._is_repeat, chart, stated):
                 return "repeated"
-        if (made := await self._add_to_chart(clinical, notice, chart, mrns)) is None:
+        if (made := await self._add_to_chart(clinical, notice, chart, mrns, alike)) is None:
             return "withheld"
         await self._complete(clinical, IdKind.RECORD.parse(made.first))
         # With these two verdicts, ingest has added no version.
@@ -305,23 +319,48 @@ class Hl7MessageStore:
         return [each for each, row in rows if not (row and row.is_done)][::-1]
 
     async def _add_to_chart(
-        self, clinical: ClinicalMessage, notice: Hl7Event, chart: bytes, mrns: Sequence[str]
+        self, clinical: ClinicalMessage, notice: Hl7Event, chart: bytes, mrns: Sequence[str], alike: Iterable[bytes]
     ) -> IngestResult | None:
         """Ingest a message. If its visit has moved to another patient, withhold it before it is converted."""
         move = await in_thread(self._moved_visits.find_move, mrns[0], notice, reads_only=True)
         if move is None:
             self._arriving_after_move.discard((chart, clinical.name))
-            return await self._ingest_message(chart, mrns, clinical)
+            alike = () if self._refused_together.pop(clinical.name) else alike
+            if later := await in_thread(self._convert_while_new, alike, notice.kind, chart, clinical.name):
+                try:
+                    if made := await self._ingest_messages(chart, mrns, clinical, *later):
+                        return made
+                except Hl7MessageError as error:
+                    # Unless the ledger has not decided, a later message may be the cause. Alone, each gets its answer.
+                    if error.code.startswith("tx."):
+                        raise
+                for each in later:  # Each further joint refusal would be an entry in the patient's trail.
+                    self._refused_together.put(each.name, True)
+            return await self._ingest_messages(chart, mrns, clinical)
         # After an error, this stays until the inbox tries again: the ledger may get the record meanwhile.
         self._arriving_after_move.add((chart, clinical.name))
         with _translate_conversion_errors():
             async with self._components.patient_locks.converting(chart):
-                made = await self._ingest_message(chart, mrns, clinical)
+                made = await self._ingest_messages(chart, mrns, clinical)
                 if made:
                     self._require_committed(IdKind.RECORD.parse(made.first))
                     await self._moved_visits.withhold_later_message(move, chart, made.first)
         self._arriving_after_move.discard((chart, clinical.name))
         return made
+
+    def _convert_while_new(
+        self, messages: Iterable[bytes], kind: str, chart: bytes, first_name: str
+    ) -> list[ClinicalMessage]:
+        """Stop at a resend: whether that is stored depends on the conversions of those before it."""
+        new = dict[str, ClinicalMessage]()
+        for message in messages:
+            clinical = self._convert(message, kind)
+            if clinical is None or clinical.name in (first_name, *new):
+                break
+            if IngestRecordLookup(self._components.fact_store, chart).named(clinical.name):
+                break
+            new[clinical.name] = clinical
+        return [*new.values()]
 
     async def is_arriving_after_move(self, chart: bytes, version: bytes) -> bool:
         """Tell whether a record is, or is only stated by, a moved visit's message that the desk does not have yet."""
@@ -407,12 +446,13 @@ class Hl7MessageStore:
         chart = IngestRecordLookup(self._components.fact_store, patient)
         return any(map(self._components.fact_store.is_erased, chart.ids(chart.named(name))[-1:]))
 
-    async def _ingest_message(
-        self, chart: bytes, mrns: Sequence[str], clinical: ClinicalMessage
+    async def _ingest_messages(
+        self, chart: bytes, mrns: Sequence[str], *messages: ClinicalMessage
     ) -> IngestResult | None:
-        """Wait for the record. Return None if the patient has erased or forbids it."""
+        """Wait for the records, and return the first. Return None if the patient has erased or forbids one."""
+        entries = [_as_entry(each, chart) for each in messages]
         try:
-            (made,) = await self._ingest.ingest([_as_entry(clinical, chart)], IngestOptions(patient_mrns=mrns))
+            results = await self._ingest.ingest(entries, IngestOptions(patient_mrns=mrns))
         except IngestError as error:
             if error.code == "record.erased":
                 return None
@@ -422,15 +462,21 @@ class Hl7MessageStore:
             raise Hl7MessageError(error.code, str(error), is_transient=error.code != "labels.not_permitted") from None
         except (FhirError, InvalidLabelError) as error:
             raise Hl7MessageError(error.code, str(error)) from None
-        transaction = made.deposited.transaction if made.deposited else None
-        components = self._components
-        if transaction and (
-            refusal := await await_acceptance_or_refusal(components.ledger, components.commits, transaction, COMMIT_S)
-        ):
-            if refusal[0] == "record.not_permitted":
-                return None
-            raise Hl7MessageError(*refusal, is_transient=refusal[0].startswith("tx."))
-        return made
+        for place, (clinical, made) in enumerate(zip(messages, results, strict=True)):
+            transaction = made.deposited.transaction if made.deposited else None
+            if transaction and (
+                refusal := await await_acceptance_or_refusal(
+                    self._components.ledger, self._components.commits, transaction, COMMIT_S
+                )
+            ):
+                if place:
+                    break  # Its own turn tries again.
+                if refusal[0] == "record.not_permitted":
+                    return None
+                raise Hl7MessageError(*refusal, is_transient=refusal[0].startswith("tx."))
+            if place and made.answer == "different":
+                self._stored_early.put(clinical.content, clinical)
+        return results[0]
 
 
 def _as_entry(clinical: ClinicalMessage, chart: bytes) -> IngestEntry:

@@ -14,7 +14,6 @@ import logging
 from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple
 
-import trio
 from msgspec.structs import replace
 
 from caretrace.protocol.ids import IdKind
@@ -23,6 +22,7 @@ from node.formats.hl7v2.events import Hl7Event, parse_hl7_event
 from node.hospital.ehr.fhir.ingest import NO_FILE, EhrIngester
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.member.threads import in_thread
+from node.hospital.member.waves import WaveLock
 from node.hospital.people.linked_charts import StoredChartRelations
 from node.hospital.people.mpi import MrnReview, MrnReviewChanged
 from node.hospital.people.mpi_store import find_chart_by_mrns
@@ -72,7 +72,7 @@ class MovedVisits:
         self._index = index
         self._ingester = ingester
         self._moved_numbers = MOVED_NUMBERS.open(components.fact_store.data_keys)
-        self._changing = trio.Lock()
+        self._changing = WaveLock()
 
     async def withhold(self, wrong_mrn: str, right_mrn: str, visits: Collection[str], account: str) -> None:
         """Withhold the messages of some visits, or of an account. A move back releases them."""

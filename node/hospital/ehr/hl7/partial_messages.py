@@ -51,7 +51,7 @@ class PartialMessageHandler:
     async def _apply(self, notice: Hl7Event, readable: bytes) -> None:
         (patient,) = notice.subjects
         if notice.kind == "ADT":
-            await self._handler.carry_out(notice, msh_line_of(readable).encode())
+            await self._handler.carry_out(notice, msh_line_of(readable).encode(), ())
         mrns = self._handler.own_mrns(patient.identifiers)
         if (chart := await self._index.chart_of(*mrns)) is None:
             return

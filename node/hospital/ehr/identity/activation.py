@@ -12,7 +12,6 @@ from datetime import UTC, datetime
 from typing import Annotated, Literal, NamedTuple
 
 import msgspec
-import trio
 from msgspec.structs import replace
 
 from caretrace.keys.did import encode_did
@@ -24,6 +23,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
+from node.hospital.member.waves import WaveLock
 from node.hospital.people.person import BY_MERGE
 from node.hospital.records.release.chart_holds import ChartHolds
 from node.hospital.records.release.guardian_limits import ADULT_AGE, age_on
@@ -135,7 +135,7 @@ class ChartActivationService:
         self._index = index
         self._holds = holds
         self._posts_letters = posts_letters
-        self._changing = trio.Lock()
+        self._changing = WaveLock()
         self.worker = ActivationWorker(context, data_keys, index.relations, holds)
 
     async def forward(self, account: bytes, member: str, code: str | None) -> Outcome:

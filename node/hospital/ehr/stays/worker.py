@@ -29,7 +29,6 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import override
 from weakref import WeakValueDictionary
 
-import trio
 from msgspec.structs import replace
 
 from caretrace.protocol.consent import ExclusionEnded, ExclusionSet
@@ -48,6 +47,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.patient_worker import PersistentPatientWorker
 from node.hospital.member.threads import in_thread
+from node.hospital.member.waves import WaveLock
 from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
 from node.hospital.people.mpi_store import find_chart_by_mrns
 from node.hospital.people.unclaimed import PatientRegistrationError
@@ -100,7 +100,7 @@ class TreatmentWorker(PersistentPatientWorker):
         self._due_s = dict[bytes, int]()
         self._must_load = True
         self._could_declare = self.may_declare()
-        self._locks = WeakValueDictionary[bytes, trio.Lock]()
+        self._locks = WeakValueDictionary[bytes, WaveLock]()
 
     def current(self, chart: bytes) -> TreatmentEntry | None:
         """Return this hospital's treatment on a chart, if it has begun."""
@@ -133,7 +133,7 @@ class TreatmentWorker(PersistentPatientWorker):
         """Replace a chart's declaration. Return the treatment with its visits, and the transaction if there is one."""
         chart = asked.patient
         now_s = self._context.now_s()
-        async with self._locks.setdefault(chart, trio.Lock()):
+        async with self._locks.setdefault(chart, WaveLock()):
             row = await in_thread(self._load_row, chart)
             others = await in_thread(self.situations.situation_of, chart, replace(row, declared=None))
             if others.refusal_code:
@@ -149,7 +149,7 @@ class TreatmentWorker(PersistentPatientWorker):
 
     async def end(self, chart: bytes) -> bytes | None:
         """End a chart's declaration, and the effect of its visits so far. Return the transaction if there is one."""
-        async with self._locks.setdefault(chart, trio.Lock()):
+        async with self._locks.setdefault(chart, WaveLock()):
             row = await in_thread(self._load_row, chart)
             visits = (await in_thread(self.situations.situation_of, chart, row)).visits
             ended_ms = max([self._context.wall_ms(), *(each.opened_ms for each in visits)])
@@ -159,7 +159,7 @@ class TreatmentWorker(PersistentPatientWorker):
     async def copy_declaration(self, source: bytes, target: bytes) -> None:
         """Give a declaration by hand to the chart that replaces another one, unless that has its own."""
         declared = (await in_thread(self._load_row, source)).declared
-        async with self._locks.setdefault(target, trio.Lock()):
+        async with self._locks.setdefault(target, WaveLock()):
             row = await in_thread(self._load_row, target)
             await in_thread(self._rows.put, target, replace(row, declared=row.declared or declared))
 
@@ -245,7 +245,7 @@ class TreatmentWorker(PersistentPatientWorker):
             return False
         # Own charts come first, because the others inherit what these have adopted.
         for each in dict.fromkeys((*person.merged, *person.charts, *(row.matches if row else ()))):
-            async with self._locks.setdefault(each, trio.Lock()):
+            async with self._locks.setdefault(each, WaveLock()):
                 await self._review_chart(each)
         return True
 

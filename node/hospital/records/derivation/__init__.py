@@ -1,7 +1,7 @@
 """Keeps the records that are derived from C-CDA and HL7 v2 in step with their originals (docs/rules/conversion.md).
 
 Begin with ``converter``. It carries out the ``plan`` that ``planner`` makes for one original, with the help of
-``cache``.
+``cache``. ``first_reports`` tells which waiting messages may share a block.
 
 * Content: ``list_status``, ``order_status`` and ``restatements`` add what other originals say of a fact.
 * Labels: ``fact_labels`` has those of a fact's context, and ``later_labels`` those that it got afterwards.

@@ -16,7 +16,8 @@ When any record gets a new version, the originals of its *twins* are converted a
 
 The row is marked as done last, so an interrupted conversion is repeated. A chart has one conversion at a time. The
 patient's ingest lock is taken only for single steps, so that deliveries can go on between them. The conversions of
-different charts go in waves (``member.waves``).
+different charts go in waves (``member.waves``). Where more messages wait for one chart than there are charts, those
+that cannot affect each other (``first_reports``) take step 1 together instead. Each then takes the others alone.
 
 A derived version is destroyed when its last original is, or an original that it *quotes*. The worker's stored jobs are
 records, although the methods that it inherits call them patients.
@@ -27,6 +28,7 @@ that record stays. If she erases the other too, it is destroyed. ``docs/rules/co
 
 import logging
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 from typing import override
@@ -49,11 +51,12 @@ from node.hospital.member.joint_writes import JointWriter
 from node.hospital.member.patient_worker import PersistentPatientWorker
 from node.hospital.member.priorities import Priority, at_priority, current_priority
 from node.hospital.member.threads import in_thread
-from node.hospital.member.waves import RIDERS_MAX, joining_waves
+from node.hospital.member.waves import RIDERS_MAX, joining_waves, leaving_waves
 from node.hospital.member.workers import CommittedBlock, LaneWorker, run_jobs_concurrently
 from node.hospital.records.derivation.allergy_labels import find_outdated_labels
 from node.hospital.records.derivation.cache import ConversionCache
 from node.hospital.records.derivation.fact_labels import has_context_topics
+from node.hospital.records.derivation.first_reports import TOGETHER_MAX, is_first_report
 from node.hospital.records.derivation.label_origins import LabelOrigins
 from node.hospital.records.derivation.later_labels import LaterLabelFinder, has_gained_labels
 from node.hospital.records.derivation.plan import UNREADABLE, ConversionPlan, without_added_elements
@@ -88,6 +91,7 @@ from node.hospital.records.store.derivation_table import (
 )
 from node.hospital.records.store.erasure import destroy_record, has_member_confirmed_destruction
 from node.hospital.records.store.search_index import erase_search_index
+from node.hospital.vault.errors import DataKeyDamagedError
 from node.hospital.vault.store import deferred_fsync
 from node.hospital.vault.vault import Vault
 from node.ledger.contracts.entries import RECORDS, RecordEntry, is_member_or_successor
@@ -95,6 +99,8 @@ from node.ledger.contracts.record_state import load_versions, require_record
 
 log = logging.getLogger("caretrace.custody")
 
+GROUPS_AT_ONCE = 3
+"""A group of messages holds its chart's lock while it is planned. More at once would only make each hold it longer."""
 LARGE_BYTES = 256 << 10
 """Larger originals are converted two at a time, and give way to the others."""
 
@@ -106,6 +112,16 @@ def may_be_sensitive_allergy(entry: RecordEntry | None) -> bool:
     return entry.category == "genetics" or (entry.category == "allergy" and bool(entry.tags))
 
 
+@dataclass(slots=True)
+class _Planned:
+    """A conversion that has begun. ``made`` has the type and the version of each fact, once they are delivered."""
+
+    chart: IngestRecordLookup
+    plan: ConversionPlan
+    cache: ConversionCache
+    made: list[tuple[str, UploadedRecord | None]] | None = None
+
+
 class RecordConverter:
     """Derives FHIR records from one member's C-CDA documents and HL7 v2 messages."""
 
@@ -114,6 +130,7 @@ class RecordConverter:
         self._table = DerivationTable(components.fact_store.data_keys)
         self._ingest = IngestService(components)
         self._executor = IngestExecutor(components)
+        self._groups = trio.CapacityLimiter(GROUPS_AT_ONCE)
         self._done_marks = JointWriter(components.fact_store.data_keys.store)
 
     async def convert(self, version: bytes, *, again: bool = False) -> SourceConversionState | None:
@@ -140,6 +157,33 @@ class RecordConverter:
                 return row
             others = await self._convert_one(entry.patient, first, self._new_cache(parsed))
             return await self._convert_affected(entry.patient, first, others)
+
+    async def convert_together(self, patient: bytes, versions: Sequence[bytes]) -> None:
+        """Convert the first reports with which a chart's waiting records begin. Raises the errors of ``convert``."""
+        components = self._components
+        if not await in_thread(self._is_first_report, patient, versions[0]):
+            return
+        begun = dict[bytes, _Planned]()
+        async with components.patient_locks.converting(patient):
+            # Under the lock, no other request can wait for a record that is not submitted yet.
+            async with self._groups, components.patient_locks.wait(patient), components.uploads.submitting_together():
+                for version in versions:
+                    if (planned := await in_thread(self._plan_first_report, patient, version)) is None:
+                        break
+                    begun[version] = planned
+                    if not planned.plan.only_adds or not 0 < len(planned.plan.deliveries) <= REGISTERED_MAX:
+                        break
+                    planned.made = await self._deliver(planned.plan, planned.plan.deliveries)
+            for version, planned in begun.items():
+                await self._convert_affected(patient, version, await self._carry_out(version, planned))
+
+    def _is_first_report(self, patient: bytes, version: bytes) -> bool:
+        return is_first_report(self._components, IngestRecordLookup(self._components.fact_store, patient), version)
+
+    def _plan_first_report(self, patient: bytes, version: bytes) -> _Planned | None:
+        if not self._is_first_report(patient, version):
+            return None
+        return self._plan(patient, version, self._new_cache(self._components.held.just_parsed.pop(version)))
 
     def _new_cache(self, parsed: ParsedOriginal | None = None) -> ConversionCache:
         return ConversionCache(parsed, self._components.held.conversion_settings)
@@ -200,33 +244,32 @@ class RecordConverter:
             self._table.store_original(first, row)
         return row
 
-    def _plan(
-        self, patient: bytes, first: bytes, cache: ConversionCache
-    ) -> tuple[IngestRecordLookup, ConversionPlan] | None:
+    def _plan(self, patient: bytes, first: bytes, cache: ConversionCache) -> _Planned | None:
         chart = IngestRecordLookup(self._components.fact_store, patient)
         if (plan := plan_conversion(PlanningWorkspace(self._components, chart, first, cache))) is None:
             return None
         plan.deliveries = [*map(self._classify_fact, plan.deliveries)]
-        return chart, plan
+        return _Planned(chart, plan, cache)
 
     async def _convert_one(self, patient: bytes, first: bytes, cache: ConversionCache) -> set[bytes]:
         """Return the other originals that must be converted again."""
         with deferred_fsync():  # Its statements are durable before the ledger gets a record, or the row is done.
             planned = await in_thread(self._plan, patient, first, cache)
-        return await self._carry_out(first, *planned, cache) if planned else set()
+        return await self._carry_out(first, planned) if planned else set()
 
-    async def _carry_out(
-        self, first: bytes, chart: IngestRecordLookup, plan: ConversionPlan, cache: ConversionCache
-    ) -> set[bytes]:
+    async def _carry_out(self, first: bytes, planned: _Planned) -> set[bytes]:
         components = self._components
+        chart = planned.chart
+        plan = planned.plan
         patient = chart.patient
-        made = list[tuple[str, UploadedRecord | None]]()
-        for start in range(0, len(plan.deliveries), REGISTERED_MAX):
-            async with components.patient_locks.wait(patient):
-                deliveries = plan.deliveries[start : start + REGISTERED_MAX]
-                if len(plan.corrections) > 0 and await in_thread(self._is_overtaken, plan, deliveries):
-                    raise IngestError(IngestErrorKind.BUSY, "record.amended_before", "it was just corrected")
-                made += await self._deliver(plan, deliveries)
+        if (made := planned.made) is None:
+            made = []
+            for start in range(0, len(plan.deliveries), REGISTERED_MAX):
+                async with components.patient_locks.wait(patient):
+                    deliveries = plan.deliveries[start : start + REGISTERED_MAX]
+                    if len(plan.corrections) > 0 and await in_thread(self._is_overtaken, plan, deliveries):
+                        raise IngestError(IngestErrorKind.BUSY, "record.amended_before", "it was just corrected")
+                    made += await self._deliver(plan, deliveries)
         for record in plan.revised:
             async with components.patient_locks.wait(patient):
                 made.append((chart.type(record), await self._revise(chart, plan, first, record)))
@@ -258,7 +301,7 @@ class RecordConverter:
         if corrected:
             newest = await self._executor.newest(chart, IdKind.RECORD.id(first))
             return plan.others | (
-                await self._convert_one(patient, first, cache) if newest != plan.converted.version else set()
+                await self._convert_one(patient, first, planned.cache) if newest != plan.converted.version else set()
             )
         return plan.others
 
@@ -582,6 +625,8 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
                 if is_destroyed and not await self.destroy_derived(version):
                     return False
                 with at_priority(Priority.BACKFILL if is_large else current_priority(Priority.FEED)):
+                    if not again:
+                        await self._convert_with_waiting(version)
                     row = await self._converter.convert(version, again=again)
         except UNREADABLE as error:
             log.error("record %s is not converted; see caretrace vault verify: %s", version.hex(), error)
@@ -594,6 +639,20 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
                     "record %s contradicts an earlier one; see: caretrace record review --convert", version.hex()
                 )
         return True
+
+    async def _convert_with_waiting(self, version: bytes) -> None:
+        """Let the job that has its turn take the next ones of its chart along. Their own turns then find them done."""
+        patient = self.lane_of(version)
+        waiting = [*islice(self._lanes.get(patient, ()), TOGETHER_MAX)]
+        if not patient or len(waiting) <= len(self._lanes) or waiting[0] != version:
+            return
+        try:
+            with leaving_waves(lambda: True):  # It would gather once for each message, with the chart's lock.
+                await self._converter.convert_together(patient, waiting)
+        except (*UNREADABLE, DataKeyDamagedError, IngestError, UploadError, LabelKeyUnavailableError) as error:
+            log.debug(
+                "the messages after %s are converted one by one, which reports the fault: %r", version.hex(), error
+            )
 
     async def destroy_derived(self, version: bytes) -> bool:
         """Destroy the derived versions whose last original is being destroyed. Return False if the chart is busy."""

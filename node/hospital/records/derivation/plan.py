@@ -54,6 +54,13 @@ class ConversionPlan:
         """The records that get a new version with their stored content."""
         return [*self.withdrawals, *self.unlabelled, *self.relabelled]
 
+    @property
+    def only_adds(self) -> bool:
+        """Whether it adds records without labels, and changes no other, so that no later plan depends on its end."""
+        is_labelled = any(each.about.sensitivities or each.about.guessed for each in self.deliveries)
+        changes_others = self.others or self.revised or self.labels or self.categories
+        return not (is_labelled or changes_others or any(each.how.record for each in self.deliveries))
+
 
 def without_added_elements(delivery: IngestItem) -> Json:
     """Return what the sender has said of a fact. The ids and references that the node has added have no topic."""

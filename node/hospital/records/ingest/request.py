@@ -1,7 +1,8 @@
 """The entries, options and results of an ingest request, and the components and locks that it uses."""
 
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import NamedTuple
 from weakref import WeakValueDictionary
@@ -13,7 +14,7 @@ from node.hospital.member.batching import SubmissionBarrier
 from node.hospital.member.custodian import CommitFeed
 from node.hospital.member.priorities import Priority, at_priority, current_priority
 from node.hospital.member.unknown_codes import UnknownCodeCounts
-from node.hospital.member.waves import is_in_wave, leaving_waves
+from node.hospital.member.waves import WaveLock, is_in_wave
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.record_provenance import RecordProvenance
 from node.hospital.records.ingest.classification import ClassificationReviewer
@@ -67,6 +68,9 @@ class IngestOptions(msgspec.Struct, frozen=True, kw_only=True):
 DEFAULT_INGEST_OPTIONS = IngestOptions()
 
 
+_is_preparing = ContextVar("is_preparing", default=False)
+
+
 class PatientIngestLocks:
     """Lets one request at a time add records of a patient.
 
@@ -74,13 +78,14 @@ class PatientIngestLocks:
     """
 
     def __init__(self) -> None:
-        self._locks = WeakValueDictionary[bytes, _ChartLock]()
-        self._conversion_locks = WeakValueDictionary[bytes, _ChartLock]()
+        self._locks = WeakValueDictionary[bytes, WaveLock]()
+        self._conversion_locks = WeakValueDictionary[bytes, WaveLock]()
         self._gathering = SubmissionBarrier()
 
     async def gather(self) -> None:
         """Wait briefly until the requests for other patients are ready too. A block costs more than a record."""
-        await self._gathering.wait()
+        if _is_preparing.get():  # A task that has just left its wave is not.
+            await self._gathering.wait()
 
     @asynccontextmanager
     async def wait(self, patient: bytes) -> AsyncIterator[None]:
@@ -90,43 +95,40 @@ class PatientIngestLocks:
             IngestError: earlier requests have taken too long.
         """
         priority = current_priority(Priority.FEED)
-        async with self._locks.setdefault(patient, _ChartLock()).holding():
-            # A backfill fills its own blocks, so nobody waits for it.
-            with at_priority(priority), nullcontext() if priority is Priority.BACKFILL else self._gathering.preparing():
+        async with _holding(self._locks.setdefault(patient, WaveLock())):
+            # A backfill fills its own blocks, and so does a wave, so nobody waits for them.
+            is_apart = priority is Priority.BACKFILL or is_in_wave()
+            with at_priority(priority), nullcontext() if is_apart else self._preparing():
                 yield
+
+    @contextmanager
+    def _preparing(self) -> Iterator[None]:
+        token = _is_preparing.set(True)
+        try:
+            with self._gathering.preparing():
+                yield
+        finally:
+            _is_preparing.reset(token)
 
     def converting(self, patient: bytes) -> AbstractAsyncContextManager[None]:
         """Let one task at a time change a patient's derivation table. Take this before ``wait``, which raises alike.
 
         A conversion holds this throughout, and ``wait`` only for each step. So new messages are stored meanwhile.
         """
-        return self._conversion_locks.setdefault(patient, _ChartLock()).holding()
+        return _holding(self._conversion_locks.setdefault(patient, WaveLock()))
 
 
-class _ChartLock:
-    """Its holder leaves its wave while a task outside the waves waits for it, such as an emergency's admission."""
-
-    def __init__(self) -> None:
-        self._lock = trio.Lock()
-        self._outsider_count = 0
-
-    @asynccontextmanager
-    async def holding(self) -> AsyncIterator[None]:
-        is_outsider = not is_in_wave()
-        self._outsider_count += is_outsider
-        try:
-            with trio.move_on_after(TURN_WAIT_S) as waiting:
-                await self._lock.acquire()
-        finally:
-            self._outsider_count -= is_outsider
-        if waiting.cancelled_caught:
-            detail = f"other records of this patient have kept the node busy for {TURN_WAIT_S:g} s"
-            raise IngestError(IngestErrorKind.BUSY, "http.busy", detail)
-        try:
-            with leaving_waves(lambda: self._outsider_count):
-                yield
-        finally:
-            self._lock.release()
+@asynccontextmanager
+async def _holding(lock: WaveLock) -> AsyncIterator[None]:
+    with trio.move_on_after(TURN_WAIT_S) as waiting:
+        await lock.acquire()
+    if waiting.cancelled_caught:
+        detail = f"other records of this patient have kept the node busy for {TURN_WAIT_S:g} s"
+        raise IngestError(IngestErrorKind.BUSY, "http.busy", detail)
+    try:
+        yield
+    finally:
+        lock.release()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

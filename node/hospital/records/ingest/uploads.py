@@ -6,13 +6,14 @@ The node stores key, ciphertext and signed transaction atomically, before it sub
 The last section stores which records were withdrawn as entered in error.
 """
 
-from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import NamedTuple
 
 import msgspec
+import trio
 from msgspec.structs import asdict
 from nacl.utils import random
 
@@ -207,6 +208,7 @@ class UploadService:
         self._data_keys = data_keys
         self._labels = labels
         self._abouts: dict[bytes, RecordMetadata] = {}
+        self._held_back = dict[trio.lowlevel.Task, list[PendingRegistration]]()
         self._joint = JointWriter(data_keys.store)
         self.registrations = RecordRegistrationWorker(context, vault, data_keys, self._forget_abouts)
 
@@ -304,8 +306,29 @@ class UploadService:
         self, registrations: Sequence[PendingRegistration], metadata_list: Sequence[RecordMetadata]
     ) -> None:
         self._abouts |= zip(_records_of(registrations), metadata_list, strict=True)
-        if rejection := await self.registrations.submit(*registrations):
+        if (held := self._held_back.get(trio.lowlevel.current_task())) is not None:
+            self.registrations.note_new(*registrations)
+            held += registrations
+        else:
+            await self._submit_now(registrations)
+
+    async def _submit_now(self, registrations: Sequence[PendingRegistration]) -> None:
+        if registrations and (rejection := await self.registrations.submit(*registrations)):
             raise UploadError(rejection.code, rejection.detail)
+
+    @asynccontextmanager
+    async def submitting_together(self) -> AsyncIterator[None]:
+        """Submit this task's uploads only at the end, so that they share a block. Nothing may wait for them before.
+
+        Raises:
+            UploadError: the node rejects one of the transactions.
+        """
+        task = trio.lowlevel.current_task()
+        self._held_back[task] = []
+        try:
+            yield
+        finally:
+            await self._submit_now(self._held_back.pop(task))
 
     async def plan(self, patient: bytes, metadata_list: Sequence[RecordMetadata]) -> list[RecordRegistrationBatch]:
         """Decide which new records of a patient one transaction registers together, and give them their ids.

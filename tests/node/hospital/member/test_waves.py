@@ -10,7 +10,7 @@ from node.hospital.member import priorities, waves
 from node.hospital.member.batching import run_concurrently
 from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.member.threads import in_thread, waves_of_this_run
-from node.hospital.member.waves import joining_waves
+from node.hospital.member.waves import WaveLock, joining_waves
 from tests.support.api_server import until
 
 
@@ -86,6 +86,36 @@ async def test_a_cancelled_rider_learns_of_a_write_that_has_begun_and_no_other_i
 
     assert len(begun) == 1
     assert returned == begun
+
+
+async def test_a_rider_leaves_for_one_who_waits_for_its_lock_also_while_all_threads_of_the_waves_hang(monkeypatch):
+    monkeypatch.setattr(priorities, "TURN_S", 0.001)
+    monkeypatch.setattr(waves, "GATHER_S_MAX", 600)
+    disk_is_back = threading.Event()
+    hanging = []
+    lock = WaveLock()
+    has_lock = trio.Event()
+
+    async def hold():
+        with at_priority(Priority.FEED), joining_waves(lambda: True):
+            async with lock:
+                has_lock.set()
+                await in_thread(int)
+                await waves_of_this_run().gather()
+
+    async with trio.open_nursery() as nursery:
+        try:
+            for _ in range(waves._THREADS_MAX + 1):
+                nursery.start_soon(as_rider, lambda: (hanging.append(1), disk_is_back.wait(600)))
+            with trio.fail_after(60):
+                while len(hanging) < waves._THREADS_MAX:  # noqa: ASYNC110
+                    await trio.sleep(0.005)
+                nursery.start_soon(hold)
+                await has_lock.wait()
+                async with lock:
+                    assert len(hanging) == waves._THREADS_MAX
+        finally:
+            disk_is_back.set()
 
 
 async def test_riders_that_never_stop_calling_do_not_keep_a_wave_from_its_commit(monkeypatch):

@@ -164,11 +164,11 @@ async def test_a_correction_during_a_conversion_stands_and_the_officer_is_not_to
     (wrong,) = await allergies(town)
     carry_out = RecordConverter._carry_out
 
-    async def correct_first(converter, first, chart, plan, cache):
-        if plan.corrections and not corrected:
+    async def correct_first(converter, first, planned):
+        if planned.plan.corrections and not corrected:
             corrected.append(first)
             await correct(town, wrong, RASH, settles=False)
-        return await carry_out(converter, first, chart, plan, cache)
+        return await carry_out(converter, first, planned)
 
     corrected = []
     with patch.object(RecordConverter, "_carry_out", correct_first):

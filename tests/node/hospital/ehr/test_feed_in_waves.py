@@ -18,6 +18,7 @@ import trio
 from caretrace.protocol.members import ReplaceKeys
 from caretrace.protocol.people import ChooseMember
 from caretrace.protocol.transaction import decode_transaction
+from node.hospital.ehr.hl7 import message_store
 from node.hospital.member import priorities, waves
 from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.member.threads import in_thread, waves_of_this_run
@@ -294,6 +295,62 @@ async def test_an_admission_waits_for_its_patient_s_result_but_not_for_that_resu
         await soon(lambda: inbox.outcomes["stored"] == before + (2 if stage == "storing" else 1))
 
         assert len(gathered) >= 3
+
+
+async def test_an_admission_does_not_wait_for_a_wave_in_which_its_result_waits_for_a_conversion(town):
+    inbox = town.north.ehr.inbox
+    await store(town, *for_all(report(1, 1)))
+    locks = town.north.ingest_components.patient_locks._locks
+
+    async with endless_wave() as nursery:
+        nursery.start_soon(town.north.conversions.run)
+        await soon(lambda: len(waves_of_this_run()._gathered) == 4)
+        await receive(town, *for_all(report(2, 2)))
+        nursery.start_soon(inbox.run)
+        await soon(lambda: locks[PIA.key]._waiting)
+        await receive(town, hl7_message("ADT^A01", "PV1|1|E", "AL1|1|DA|^Penicillin"))
+
+        await soon(lambda: inbox.outcomes["stored"] == 4 + 2)
+
+
+async def test_a_merge_and_a_protection_keep_their_places_between_the_results_of_a_wave(town):
+    protection = hl7_message("ADT^A08", "PD1||||||||||||Y", sent="20260301120130")
+    merge = about(5001, hl7_message("ADT^A40")) + b"MRG|5002^^^NORTH&2.999.1&ISO^MR\r"
+    messages = [*for_all(report(1, 1)), protection, merge, *for_all(report(2, 2))]
+    handler = town.north.ehr.inbox._handler
+    carry_out = handler.carry_out
+    steps = []
+
+    async def noted(notice, message, alike):
+        steps.append(("begins", messages.index(message)))
+        outcome = await carry_out(notice, message, alike)
+        steps.append(("ends", messages.index(message)))
+        return outcome
+
+    handler.carry_out = noted
+
+    await feed(town, *messages)
+
+    for before, after in [(0, 4), (4, 6), (1, 5), (2, 5), (5, 7), (5, 8), (3, 9)]:
+        assert steps.index(("ends", before)) < steps.index(("begins", after))
+    assert town.north.ehr.inbox.outcomes.total() == len(messages)
+
+
+async def test_a_wave_that_finds_no_quorum_stays_in_the_inbox_and_is_stored_once(town, monkeypatch):
+    inbox = town.north.ehr.inbox
+    town.chain.is_holding = True
+    with monkeypatch.context() as patch:
+        patch.setattr(message_store, "COMMIT_S", 0)
+        await store(town, *for_all(report(1, 1), report(1, 2, status="C", value=7)))
+    assert (len(inbox._queue.entries), len(town.chain.held)) == (8, 4)
+
+    town.chain.is_holding = False
+    town.chain.order_held()
+    inbox.retry([*inbox._queue.entries])
+    await feed(town)
+
+    assert await results_of_all(town) == [["Potassium 7"]] * 4
+    assert inbox.outcomes == {"repeated": 4, "stored": 4}
 
 
 async def soon(condition):
