@@ -23,8 +23,8 @@ prescription in an RDE is ``discarded``, so the chart's medicines have a gap unt
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
-from itertools import islice
+from contextlib import contextmanager, suppress
+from itertools import islice, takewhile
 from typing import NamedTuple
 
 from caretrace.protocol.ids import IdKind
@@ -73,7 +73,12 @@ from node.hospital.records.ingest.service import IngestService
 from node.hospital.records.ingest.uploads import RecordMetadata, UploadError
 from node.hospital.records.labels.service import InvalidLabelError, LabelKeyUnavailableError
 from node.hospital.records.release.release_policy import FROZEN
-from node.hospital.records.store.derivation_table import ConversionRoleFlags, DerivationTable, iter_chart_versions
+from node.hospital.records.store.derivation_table import (
+    ConversionRoleFlags,
+    DerivationTable,
+    iter_chart_versions,
+    read_row_unless_damaged,
+)
 from node.hospital.vault.lru_cache import BoundedCache
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_versions
@@ -283,7 +288,7 @@ class Hl7MessageStore:
                 return "repeated"
         if (made := await self._add_to_chart(clinical, notice, chart, mrns, alike)) is None:
             return "withheld"
-        await self._complete(clinical, IdKind.RECORD.parse(made.first))
+        await self._complete(clinical, chart, IdKind.RECORD.parse(made.first))
         # With these two verdicts, ingest has added no version.
         is_new = made.answer not in ("same", "older")
         if stated and is_new:
@@ -399,12 +404,32 @@ class Hl7MessageStore:
     def _is_repeat(self, chart: bytes, stated: AdtStatements) -> bool:
         return self._repeats.is_repeat(chart, stated, IngestRecordLookup(self._components.fact_store, chart).current)
 
-    async def _complete(self, clinical: ClinicalMessage, record: bytes) -> None:
+    async def _complete(self, clinical: ClinicalMessage, chart: bytes, record: bytes) -> None:
         """Raise a transient error unless a message may leave the inbox."""
         self._require_committed(record)
         if reports_wrong_patient(clinical.content):  # Until its conversion, only the inbox withholds those results.
             with _translate_conversion_errors():
-                await RecordConverter(self._components).convert(record)
+                converter = RecordConverter(self._components)
+                # It must not overtake the messages before it. The worker reports those that cannot be read.
+                for earlier in await in_thread(self._awaiting_conversion, chart):
+                    with suppress(*UNREADABLE):
+                        await converter.convert(earlier)
+                await converter.convert(record)
+
+    def _awaiting_conversion(self, chart: bytes) -> list[bytes]:
+        """Return the originals after the newest one that is converted, the oldest first."""
+        state = self._components.ledger.state
+        table = self._components.held.derivations
+
+        def is_waiting(original: bytes) -> bool:
+            row = read_row_unless_damaged(table.find_original, load_versions(state, original)[0])
+            return not (row and row.is_done)
+
+        versions = (each for each in iter_chart_versions(state, chart) if load_versions(state, each)[0] == each)
+        originals = (
+            each for each in versions if ConversionRoleFlags.ORIGINAL in table.role_of(RECORDS.get(state, each))
+        )
+        return [*takewhile(is_waiting, originals)][::-1]
 
     async def _register_patient(self, mrns: Sequence[str], report: mpi.DemographicsReceived) -> bytes | None:
         """Give an outpatient a chart, if an admission would. This declares no treatment, and changes no stored name."""
