@@ -11,7 +11,7 @@ from caretrace.protocol.trail import TRAIL_PROOF, verify_head, verify_page
 from tests.support.browser import Browser, browsing
 from tests.support.ehr_events import audit_event
 from tests.support.fixtures.delegates_in_a_browser_fixtures import NOT_CLOSE, sign_in
-from tests.support.fixtures.pages_in_a_browser_fixtures import check
+from tests.support.fixtures.pages_in_a_browser_fixtures import NAMED, check
 from tests.support.running_network import RunningNetwork, running_network, until
 from tests.support.second_chart import add_second_chart
 
@@ -32,6 +32,7 @@ def test_a_patient_proves_her_trail_notices_a_hidden_line_and_takes_a_copy_back(
 
         sign_in(phone, pages["north"], network, "pia")
         phone.see("#checked.passed")
+        phone.see(NAMED)  # Her own read of its title is the third entry that is left out below.
         phone.press("nav a", "Activity")
         phone.see("main[data-page=seen]")
         phone.see("#checked.passed", "CareTrace log verified")
@@ -45,7 +46,7 @@ def test_a_patient_proves_her_trail_notices_a_hidden_line_and_takes_a_copy_back(
 
         phone.run(HIDE)
         phone.press("nav a", "Activity")
-        phone.see("#misstated", "North Hospital left out or changed 2 entries")
+        phone.see("#misstated", "North Hospital left out or changed 3 entries")
         phone.see("[data-came=read]", "South Hospital")
         check(phone)
 
