@@ -536,8 +536,8 @@ def read_patient_bundle(path: Path, encoding: str = "") -> PatientBundle:
 
 
 def _pid_segments(message: bytes) -> str:
-    """Return what a node needs to find its own MRNs in a message."""
-    return "\r".join(each for each in Hl7File.of(message).segments if each.startswith(("MSH", "PID")))
+    """Return what a node needs to find its own MRNs in a message, and the time of its names."""
+    return "\r".join(each for each in Hl7File.of(message).segments if each.startswith(("MSH", "EVN", "PID")))
 
 
 def _without_dangling_provenance(records: list[RawResource], read: ParsedFhirFiles) -> list[RawResource]:

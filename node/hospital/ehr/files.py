@@ -111,10 +111,13 @@ class FileEntrance:
         mrns: Sequence[str],
         people: Sequence[Json],
         merged: Sequence[tuple[bytes, ...]] = (),
+        message: str = "",
         *,
         is_confirmed: bool,
     ) -> list[PatientChange]:
         """Apply delivered Patients that fit a chart, or that somebody has confirmed to be its patient.
+
+        If they were read from an HL7 v2 ``message``, they have its time.
 
         Raises:
             IngestError: they have a protection that could not close the chart.
@@ -124,7 +127,9 @@ class FileEntrance:
         stated = self.statements.read_labels(people, is_complete=False)
         self._require_mrn(subject, stated)
         stated += await in_thread(self._merges_of, merged) if merged else []
-        stated += statements_about(person, self.statements.updated_s(people)) if subject.named else []
+        notice, _ = await in_thread(self._parse, message, reads_only=True) if message else (None, ())
+        time_s = self.statements.past_s(notice.occurred) if notice else self.statements.updated_s(people)
+        stated += statements_about(person, time_s) if subject.named else []
         source = replace(source, is_foreign=self._is_foreign(subject, mrns))
         changes = await self.statements.take(source, subject, stated)
         # The file's documents have these names too, and must pass the check of their patient.

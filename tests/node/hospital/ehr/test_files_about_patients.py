@@ -308,6 +308,17 @@ async def test_a_cda_document_without_an_mrn_is_not_imported_but_added_if_its_na
 
 
 @in_region
+async def test_an_imported_message_does_not_replace_the_name_of_a_later_one(north):
+    async with entrances_of(north, is_live=False) as way:
+        await register(north, "101")
+        await way.send("import hl7", "101", Said(), 20)
+
+        await way.send("import hl7", "101", MARRIED, 30)
+
+        assert person(north, "101").family == "Berg"
+
+
+@in_region
 async def test_a_second_mrn_in_a_file_finds_her_although_the_file_changes_nothing_else(north):
     async with entrances_of(north) as way:
         await register(north, "101")
