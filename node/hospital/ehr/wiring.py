@@ -274,7 +274,7 @@ class EhrConnector:
             search.look_up = directory.look_up if directory else None
 
     async def _resync(self, patient: bytes) -> None:
-        if await self.pulls.due_types(patient) is not None:
+        if self._copying and await self.pulls.due_types(patient) is not None:
             async with self.progress.change(patient) as progress:
                 progress.mark_changed(self.pulls.kinds)
             self._want(patient)

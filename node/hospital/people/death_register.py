@@ -53,7 +53,7 @@ class DeathRegister:
         """Return the statements under all MRNs that a person has at this hospital."""
         found = dict[str, tuple[DeathStatement, ...]]()
         with self._cached_reads():
-            pending = [patient] if isinstance(patient, str) else self._mrns_of_person(patient)
+            pending = [patient] if isinstance(patient, str) else self._mrns_beside(patient)
             for mrn in pending:
                 if mrn in found:
                     continue
@@ -65,12 +65,13 @@ class DeathRegister:
                     found |= self._death_without_statement(states)
                 pending.extend(each for state in states.values() for each in sorted(state.merged_with))
                 if chart:
-                    pending.extend(self._mrns_of_person(chart))
+                    pending.extend(self._mrns_beside(chart))
         return found
 
-    def _mrns_of_person(self, chart: bytes) -> list[str]:
-        merged = person_of(self._relations, self._context.state, chart).merged
-        return [mrn for each in (chart, *merged) for mrn in self._mrn_index.mrns_of(each)]
+    def _mrns_beside(self, chart: bytes) -> list[str]:
+        """Return those of a chart and its direct matches. ``statements_of`` goes on from each, and so finds all."""
+        matched = self._relations.relations(chart).matched
+        return [mrn for each in (chart, *matched) for mrn in self._mrn_index.mrns_of(each)]
 
     def _death_without_statement(self, states: dict[str, MrnState]) -> StatementsByMrn:
         """Return a death that only one chart's demographics have: from an older release, a registration or a hold."""

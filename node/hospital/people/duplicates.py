@@ -14,6 +14,13 @@ def find_duplicates(
     index: MpiStore, relations: ChartRelationStore, state: StateReader, chart: bytes
 ) -> list[ChartLink]:
     """Return a possible link to each chart that fits as another hospital's would, and has no link yet. This blocks."""
+    with relations.cached_reads():
+        return _read_duplicates(index, relations, state, chart)
+
+
+def _read_duplicates(
+    index: MpiStore, relations: ChartRelationStore, state: StateReader, chart: bytes
+) -> list[ChartLink]:
     known = index.names.by_did(chart)
     if known is None or not index.mrns_of(chart):
         return []

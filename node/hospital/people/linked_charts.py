@@ -166,8 +166,22 @@ class StoredChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defau
 
     def link_to(self, chart: bytes) -> ChartLink | None:
         """Return the index's link to a chart. One that staff have ``separated`` is distinct."""
-        separated = (ChartLink(chart=did, grade="distinct", by=cause.by or "operator") for did, cause in self.separated)
-        return next((each for each in (*self.graded, *separated) if each.chart == chart), None)
+        return next((each for each in self._all_links() if each.chart == chart), None)
+
+    @property
+    def links_by_chart(self) -> dict[bytes, ChartLink]:
+        """The ``link_to`` of each chart that has one."""
+        return {each.chart: each for each in reversed([*self._all_links()])}
+
+    @property
+    def distinct_charts(self) -> set[bytes]:
+        """The charts that are other people's."""
+        return {chart for chart, link in self.links_by_chart.items() if link.grade == "distinct"}
+
+    def _all_links(self) -> Iterator[ChartLink]:
+        yield from self.graded
+        for did, cause in self.separated:
+            yield ChartLink(chart=did, grade="distinct", by=cause.by or "operator")
 
     def grade_of(self, chart: bytes) -> LinkGrade | None:
         """Return the grade of the index's link to a chart."""
@@ -193,7 +207,8 @@ class StoredChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defau
     @property
     def possible_charts(self) -> list[bytes]:
         """The charts that may be the same person's."""
-        return [did for did in self.namesakes if self.grade_of(did) != "distinct"]
+        distinct = self.distinct_charts
+        return [did for did in self.namesakes if did not in distinct]
 
     @property
     def unanswered(self) -> frozenset[str]:

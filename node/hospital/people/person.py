@@ -139,10 +139,11 @@ def merged_group(store: ChartRelationStore, chart: bytes) -> dict[bytes, StoredC
     """Return a chart and those that this hospital has merged with it, directly or not. This blocks."""
     own = store.relations(chart)
     group = {chart: own}
+    distinct = own.distinct_charts
     pending = [chart] if own.graded and store.has_mrn(chart) else []
     for member in pending:
         for link in group[member].graded:
-            is_new = link.chart not in group and own.grade_of(link.chart) != "distinct"
+            is_new = link.chart not in group and link.chart not in distinct
             if is_new and link.is_own_match and store.has_mrn(link.chart):
                 group[link.chart] = store.relations(link.chart)
                 pending.append(link.chart)
@@ -155,8 +156,21 @@ def group_mrns(store: ChartRelationStore, mrn_index: MrnIndex, mrns: Iterable[st
     with store.cached_reads():
         # Two systems may use one resource id for different patients.
         charts = dict.fromkeys(mrn_index.owner(each) for each in found if not is_resource_id(each))
-        members = dict.fromkeys(member for chart in filter(None, charts) for member in merged_group(store, chart))
+        members = _merged_with_any(store, filter(None, charts))
         return [*found | dict.fromkeys(mrn for member in members for mrn in mrn_index.mrns_of(member))]
+
+
+def _merged_with_any(store: ChartRelationStore, charts: Iterable[bytes]) -> list[bytes]:
+    """Walk each group once. Only one that leaves out a ``distinct`` chart may be larger from another member."""
+    members = dict[bytes, StoredChartRelations]()
+    complete = set[bytes]()
+    for chart in charts:
+        if chart not in complete:
+            group = merged_group(store, chart)
+            members |= group
+            if not group[chart].distinct_charts:
+                complete.update(group)
+    return [*members]
 
 
 def named_beside(store: ChartRelationStore, chart: bytes, matches: Iterable[bytes]) -> list[bytes]:
@@ -189,13 +203,10 @@ def _links_of(store: ChartRelationStore, chart: bytes, own: StoredChartRelations
     yield from own.graded
     if not own.matched:
         return
+    overriding = {chart, *(other for other, link in own.links_by_chart.items() if not link.is_suspected_duplicate)}
     for member, relations in merged_group(store, chart).items():
-        if member == chart:
-            continue
-        for link in relations.graded:
-            direct = own.link_to(link.chart)
-            if link.chart != chart and link.by != BY_MERGE and (direct is None or direct.is_suspected_duplicate):
-                yield link
+        if member != chart:
+            yield from (each for each in relations.graded if each.chart not in overriding and each.by != BY_MERGE)
 
 
 def _is_verified(link: ChartLink) -> bool:

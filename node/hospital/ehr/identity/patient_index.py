@@ -287,15 +287,26 @@ class MasterPatientIndex:
 
     async def _store_link(self, chart: bytes, link: ChartLink) -> None:
         await self.discovery.store_link(chart, link)
-        people = [await in_thread(self.person_of, each) for each in (chart, link.chart)]
-        for each in dict.fromkeys((chart, link.chart, *(merged for person in people for merged in person.merged))):
-            identifiers = await in_thread(self._mrn_index.mrns_of, each)
-            if identifiers and self.store.system:
+        for each, must_ask in (await in_thread(self._charts_affected_by, chart, link)).items():
+            if must_ask:
                 await self.discovery.request(each, is_visit=False)
-                await self.resync(each)
-        # A review covers all charts of its person.
-        await self.treatments.review(chart)
-        await self.treatments.review(link.chart)
+            await self.resync(each)
+        await self.treatments.review(chart, link.chart)
+
+    def _charts_affected_by(self, chart: bytes, link: ChartLink) -> dict[bytes, bool]:
+        """Return this hospital's charts of two linked people, and whether each must be compared again. This blocks.
+
+        A match changes nothing for the comparisons of a third chart that no other hospital knows.
+        """
+        ends = (chart, link.chart)
+
+        def must_ask(each: bytes) -> bool:
+            links = self.relations.relations(each).graded
+            return each in ends or link.grade != "match" or bool(self.discovery.other_hospitals_of(links))
+
+        with self.store.cached_reads():
+            charts = (*ends, *(merged for end in ends for merged in self.person_of(end).merged))
+            return {each: must_ask(each) for each in charts if self.store.system and self.relations.has_mrn(each)}
 
     async def review_old_merge(self, duplicate: str, survivor: str) -> None:
         """Give the desk a merge of two charts that release 0.7.0 only noted. The EHR may have undone it since."""

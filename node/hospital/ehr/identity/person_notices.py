@@ -132,8 +132,15 @@ class PersonNoticeExchange(PersistentPatientWorker):
 
     def _prepare(self, patient: bytes) -> dict[bytes, dict[str, PersonNotice]]:
         """Return the notices about a chart and those merged with it. Store first who is told."""
+        with self._relations.cached_reads():
+            group = merged_group(self._relations, patient)
+            linked = {link.chart for relations in group.values() for link in relations.graded}
+            # A chart that is distinct from this one is not in its group, but may be in that of a member.
+            is_shared = bool(self._hospitals_of([*linked]) - {self._context.member} or group[patient].distinct_charts)
+            # Finding the person of each chart would cost the square of the group's size.
+            to_tell = (chart for chart in group if is_shared or self._told.get(chart) or self._topics_of(chart))
+            prepared = {chart: self._notices(chart) for chart in to_tell}
         with self._told.transaction():
-            prepared = {chart: self._notices(chart) for chart in merged_group(self._relations, patient)}
             for chart, notices in prepared.items():
                 if notices and sorted(notices) != self._told.get(chart):
                     self._told.put(chart, sorted(notices))

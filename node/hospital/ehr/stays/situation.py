@@ -1,6 +1,6 @@
 """Loads what decides about a chart's treatment, and stores what was declared by hand. All calls block on the disk."""
 
-from functools import cache, partial
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from caretrace.protocol.treatment import Reason
 from node.hospital.ehr.stays.history import VisitHistoryStore
 from node.hospital.ehr.stays.rules import CarePeriod, Situation
+from node.hospital.ehr.stays.visits import Visit
 from node.hospital.member.context import MemberContext
 from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.people.mpi_store import MpiStore
@@ -40,6 +41,11 @@ class ChartTreatment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     expected: tuple[Terms, ...] = (None,)
     expected_ms: int = 0
     matches: tuple[bytes, ...] = ()
+
+    @property
+    def concerns_matches(self) -> bool:
+        """Whether it is a part of the situations of the person's other charts."""
+        return bool(self.declared or self.ended_ms)
 
 
 def _import_charts(merger: Merger) -> None:
@@ -79,8 +85,19 @@ PLANNED_MRNS = Table(
 )
 
 
+class _Shared(NamedTuple):
+    """What some charts of one person have together. ``rows`` are only those with a declaration or an end."""
+
+    visits: tuple[Visit, ...]
+    rows: dict[bytes, ChartTreatment]
+    has_restriction: bool
+
+
 class SituationReader:
-    """Reads the visits, declarations and restrictions of one hospital."""
+    """Reads the visits, declarations and restrictions of one hospital.
+
+    Within ``cached_reads``, it reads once what the situations of merged charts have in common.
+    """
 
     def __init__(
         self,
@@ -93,6 +110,8 @@ class SituationReader:
         self._context = context
         self._relations = ChartRelationStore(data_keys)
         self._holds = holds
+        self.has_mrn = self._relations.has_mrn
+        self._once = data_keys.store.look_up_once
         self.index = index
         self.histories = histories
         self.rows = CHART_TREATMENTS.open(data_keys)
@@ -102,20 +121,31 @@ class SituationReader:
         """Return the other charts of the person who has this one."""
         return person_of(self._relations, self._context.state, chart)
 
+    def same_charts(self, chart: bytes) -> tuple[bytes, ...]:
+        """Return the ``same`` of a chart's person."""
+        return self._once(self._read_same, chart)
+
+    def _read_same(self, chart: bytes) -> tuple[bytes, ...]:
+        return same_charts(self._relations, chart)
+
     def mrns_of_person(self, chart: bytes) -> list[str]:
         """Return the MRNs of a chart, and of those that are merged with it."""
         return [mrn for each in (chart, *self.person_of(chart).merged) for mrn in self.index.mrns_of(each)]
 
     def situation_of(self, chart: bytes, row: ChartTreatment) -> Situation:
         """Return what decides about a chart with this row."""
+        with self._relations.cached_reads():
+            return self._read_situation(chart, row)
+
+    def _read_situation(self, chart: bytes, row: ChartTreatment) -> Situation:
         context = self._context
         # ``sources`` are this hospital's other charts of the person. Their visits, declarations and restrictions count
         # for this chart too. That is how a treatment extends to a match at another hospital.
-        same = cache(partial(same_charts, self._relations))
-        has_mrn = self._relations.has_mrn
-        own = {each for match in filter(has_mrn, same(chart)) for each in (match, *same(match))} - {chart}
-        sources = [each for each in sorted(own) if has_mrn(each) and chart in same(each)]
-        refusal_code = self._first_refusal_code((chart, *sources))
+        near = self._once(self._read_own_charts_near, frozenset((chart, *self.same_charts(chart))))
+        sources = [each for each, same in near.items() if chart in same]
+        # Each chart's code reads its whole group. So look first whether any of their MRNs has a restriction.
+        has_restriction = self._shared_by(chart, sources).has_restriction
+        refusal_code = next(filter(None, map(self.refusal_code, (chart, *sources))), "") if has_restriction else ""
         # A frozen chart may be another person's. It keeps its own treatment, so that its readers learn of the freeze.
         if not self.index.mrns_of(chart) and any(map(self._holds.is_frozen, sources)):
             sources = []
@@ -124,23 +154,32 @@ class SituationReader:
         # A chart from which the patient has excluded this whole hospital inherits no treatment.
         if sources and is_member_excluded(context.state, chart, context.member, [context.now_s()]):
             sources = []
-        rows = [row, *filter(None, map(self.rows.get, sources))]
-        mrns = [mrn for each in (chart, *sources) for mrn in self.index.mrns_of(each)]
-        visits = [*self.histories.of(mrns).visits.values()] if mrns else []
+        shared = self._shared_by(chart, sources)
+        rows = [row, *(other for each, other in shared.rows.items() if each != chart)]
         return Situation(
-            visits=visits,
-            declared=[each.declared for each in rows if each.declared],
+            visits=shared.visits,
+            declared=tuple(each.declared for each in rows if each.declared),
             ended_ms=max(each.ended_ms for each in rows),
             refusal_code=refusal_code,
         )
 
-    def _first_refusal_code(self, charts: tuple[bytes, ...]) -> str:
-        """Each chart's code reads its whole group. So look first whether any of their MRNs has a restriction."""
+    def _read_own_charts_near(self, charts: frozenset[bytes]) -> dict[bytes, tuple[bytes, ...]]:
+        """Return this hospital's charts among some, and among the matches of those, each with its own matches."""
+        near = charts.union(*map(self.same_charts, filter(self.has_mrn, charts)))
+        return {each: self.same_charts(each) for each in sorted(near) if self.has_mrn(each)}
+
+    def _shared_by(self, chart: bytes, sources: list[bytes]) -> _Shared:
+        return self._once(self._read_shared, tuple(sorted((chart, *sources))))
+
+    def _read_shared(self, charts: tuple[bytes, ...]) -> _Shared:
         registrar = self.index.registrar
+        own = [mrn for each in charts for mrn in self.index.mrns_of(each)]
         mrns = registrar.protections.group_mrns(mrn for each in charts for mrn in self.index.mrn_index.mrns_of(each))
-        if registrar.protections.policy_under(mrns) == "open" and not registrar.objections.find_under(mrns):
-            return ""
-        return next(filter(None, map(self.refusal_code, charts)), "")
+        return _Shared(
+            tuple(self.histories.of(own).visits.values()) if own else (),
+            {each: row for each in charts if (row := self.rows.get(each)) and row.concerns_matches},
+            registrar.protections.policy_under(mrns) != "open" or bool(registrar.objections.find_under(mrns)),
+        )
 
     def is_restricted(self, chart: bytes) -> bool:
         """Tell whether a person is protected here, has opted out, or has a frozen chart here."""

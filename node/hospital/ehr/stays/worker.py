@@ -26,7 +26,9 @@ the row expects none. It is adopted, and lasts until it expires or the discharge
 import heapq
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import override
+from contextlib import AsyncExitStack
+from functools import cache, partial
+from typing import NamedTuple, override
 from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
@@ -76,6 +78,44 @@ _Change = DeclareTreatment | EndTreatment
 log = logging.getLogger("caretrace.source")
 
 
+class _Outlook(NamedTuple):
+    """What follows from a situation. Merged charts usually have the same.
+
+    Attributes:
+        due_s: when the chart needs its next review; None if it needs none.
+        has_periods: it has a period of care, or would have one without an end by hand.
+        opened_ms: the newest of its visits' ``opened_ms``.
+    """
+
+    wanted: CarePeriod | None
+    is_stay_silent: bool
+    due_s: int | None
+    has_periods: bool
+    opened_ms: int
+
+
+class _Review(NamedTuple):
+    """What a review has found about one chart. ``change`` is what the ledger lacks."""
+
+    chart: bytes
+    row: ChartTreatment
+    outlook: _Outlook
+    change: _Change | None
+    has_silent_stay: bool
+
+
+def _derive_outlook(limits: TreatmentLimits, now_s: int, situation: Situation) -> _Outlook:
+    periods = care_periods(situation, limits, now_s)
+    starts = (each.start_s for each in periods if each.start_s > now_s)
+    return _Outlook(
+        wanted=derive_treatment(situation, limits, now_s),
+        is_stay_silent=is_stay_silent(situation, limits, now_s),
+        due_s=min([now_s + REVIEW_EVERY_S, *starts]) if periods else None,
+        has_periods=bool(care_periods(replace(situation, ended_ms=0), limits, now_s)),
+        opened_ms=max((each.opened_ms for each in situation.visits), default=0),
+    )
+
+
 class TreatmentWorker(PersistentPatientWorker):
     """The treatments of one hospital. Methods raise ``PatientRegistrationError`` if the ledger does not take one.
 
@@ -108,13 +148,13 @@ class TreatmentWorker(PersistentPatientWorker):
         found = load_unexpired_treatment(self._context.state, chart, self._context.member, now_s)
         return found if found and found.start_s <= now_s else None
 
-    async def review(self, chart: bytes) -> None:
-        """Bring the treatments on a person's charts up to date now. After a failure, the worker tries again."""
+    async def review(self, *charts: bytes) -> None:
+        """Bring the treatments on some people's charts up to date now. After a failure, the worker tries again."""
         try:
-            if not await self._review_person(chart):
-                self.enqueue(chart)
+            if not await self._review_people(charts):
+                self.enqueue(*charts)
         except BaseException:
-            self.enqueue(chart)
+            self.enqueue(*charts)
             raise
 
     async def on_restriction(self, mrns: Iterable[str]) -> None:
@@ -213,7 +253,7 @@ class TreatmentWorker(PersistentPatientWorker):
 
     async def _try_review(self, chart: bytes) -> bool:
         try:
-            return await self._review_person(chart)
+            return await self._review_people([chart])
         except PatientRegistrationError as error:
             log.warning("a treatment cannot be declared or ended now; the node retries: %s", error)
             return False
@@ -236,47 +276,70 @@ class TreatmentWorker(PersistentPatientWorker):
 
     # --- One review ---------------------------------------------------------------------------------------------------
 
-    async def _review_person(self, chart: bytes) -> bool:
+    async def _review_people(self, charts: Sequence[bytes]) -> bool:
         """Return False if the ledger, or the protections and opt-outs, may still be outdated after a start."""
-        person, row = await in_thread(lambda: (self.situations.person_of(chart), self._rows.get(chart)))
+        pending = await in_thread(self._charts_of_people, charts)
         if not self._context.is_current() or await self.situations.index.registrar.lacks_tombstones():
-            if row is None:
+            for chart in charts:
                 await in_thread(self._store_if_missing, chart)
             return False
-        # Own charts come first, because the others inherit what these have adopted.
-        for each in dict.fromkeys((*person.merged, *person.charts, *(row.matches if row else ()))):
-            async with self._locks.setdefault(each, WaveLock()):
-                await self._review_chart(each)
+        async with AsyncExitStack() as locks:
+            for chart in sorted(pending):  # In one order, so that two reviews never wait for each other.
+                await locks.enter_async_context(self._locks.setdefault(chart, WaveLock()))
+            while pending:
+                reviews = await in_thread(self._review_until_change, pending)
+                for review in reviews:
+                    await self._carry_out(review)
+                pending = pending[len(reviews) :]
         return True
+
+    def _charts_of_people(self, charts: Sequence[bytes]) -> list[bytes]:
+        """Own charts come first, because the others inherit what these have adopted."""
+        with self._data_keys.store.cached_reads():
+            same = [each for chart in charts for each in self.situations.same_charts(chart)]
+            former = (each for row in filter(None, map(self._rows.get, charts)) for each in row.matches)
+            return [*dict.fromkeys((*filter(self.situations.has_mrn, same), *charts, *same, *former))]
 
     def _store_if_missing(self, chart: bytes) -> None:
         with self._rows.transaction():
-            self._rows.put(chart, self._rows.get(chart) or ChartTreatment())
+            if self._rows.get(chart) is None:
+                self._rows.put(chart, ChartTreatment())
 
-    def _load_situation(self, chart: bytes) -> tuple[ChartTreatment, Situation]:
-        with self._data_keys.store.cached_reads():
-            row = self._load_row(chart)
-            return row, self.situations.situation_of(chart, row)
+    def _review_until_change(self, charts: Sequence[bytes]) -> list[_Review]:
+        """Review charts from one reading of the store, up to the first that may change the situation of the next.
 
-    async def _review_chart(self, chart: bytes) -> None:
-        row, situation = await in_thread(self._load_situation, chart)
+        Save the rows of those that need no transaction.
+        """
         now_s = self._context.now_s()
-        if change := self._change_for(chart, derive_treatment(situation, self.limits, now_s), now_s):
+        outlook_of = cache(partial(_derive_outlook, self.limits, now_s))
+        reviews = []
+        with self._data_keys.store.cached_reads():
+            for chart in charts:
+                row, stored = self._load_row(chart), self._rows.get(chart)
+                outlook = outlook_of(self.situations.situation_of(chart, row))
+                change = self._change_for(chart, outlook.wanted, now_s)
+                is_silent = outlook.is_stay_silent and self.may_declare() and bool(self.situations.index.mrns_of(chart))
+                reviews.append(_Review(chart, row, outlook, change, is_silent))
+                if change or row.concerns_matches or (stored and stored.concerns_matches):
+                    break
+            with self._rows.transaction():
+                for review in reviews:
+                    if not review.change:
+                        self._save_row(review.chart, review.row, review.outlook)
+        return reviews
+
+    async def _carry_out(self, review: _Review) -> None:
+        chart, row, outlook, change, has_silent_stay = review
+        if change:
             await self._commit(change, row, row)
-        else:
-            await in_thread(self._save_row, chart, row, situation)
-        is_silent = self.may_declare() and is_stay_silent(situation, self.limits, now_s)
-        mrns = await in_thread(self.situations.index.mrns_of, chart) if is_silent else ()
-        if mrns:
+        if has_silent_stay:
             self.silent_stays.add(chart)
         else:
             self.silent_stays.discard(chart)
-        periods = care_periods(situation, self.limits, now_s)
-        if periods:
-            starts = (each.start_s for each in periods if each.start_s > now_s)
-            self._due_s[chart] = min([now_s + REVIEW_EVERY_S, *starts])
-        else:
+        if outlook.due_s is None:
             self._due_s.pop(chart, None)
+        else:
+            self._due_s[chart] = outlook.due_s
 
     def _change_for(self, chart: bytes, wanted: CarePeriod | None, now_s: int) -> _Change | None:
         context = self._context
@@ -299,7 +362,7 @@ class TreatmentWorker(PersistentPatientWorker):
         context = self._context
         now_s = context.now_s()
         row = self._rows.get(chart) or ChartTreatment()
-        row = replace(row, matches=self.situations.person_of(chart).same)
+        row = replace(row, matches=self.situations.same_charts(chart))
         entry = self._on_ledger(chart)
         terms = _terms_of(entry)
         names = member_and_predecessors(context.member, context.state)
@@ -329,13 +392,11 @@ class TreatmentWorker(PersistentPatientWorker):
         )
         return replace(row, declared=adopted)
 
-    def _save_row(self, chart: bytes, row: ChartTreatment, situation: Situation) -> None:
+    def _save_row(self, chart: bytes, row: ChartTreatment, outlook: _Outlook) -> None:
         """Keep a row for as long as it has an effect, or its chart needs further reviews."""
-        is_needed = any(row.expected) or care_periods(
-            replace(situation, ended_ms=0), self.limits, self._context.now_s()
-        )
+        is_needed = any(row.expected) or outlook.has_periods
         if len(row.expected) == 1:
-            row = replace(row, expected_ms=max([row.expected_ms, *(each.opened_ms for each in situation.visits)]))
+            row = replace(row, expected_ms=max(row.expected_ms, outlook.opened_ms))
         stored = self._rows.get(chart)
         if is_needed and row != stored:
             self._rows.put(chart, row)
