@@ -65,7 +65,6 @@ COMPARISONS = (
         partial(Loads.merges, duplicates=40),
         2,
         baseline=partial(Loads.merges, duplicates=4),
-        is_feed=True,
     ),
 )
 
@@ -94,7 +93,9 @@ def _measure_turn(comparison: Comparison, networks: list[Loads], turn: int) -> l
 
         def prepare(side: tuple[Loads, Load]) -> Callable[[], Cost]:
             network, load = side
-            return partial(_measure, network.ward, checks.enter_context(load(network)), is_feed=comparison.is_feed)
+            return partial(
+                measure_action, network.ward, checks.enter_context(load(network)), is_feed=comparison.is_feed
+            )
 
         with ThreadPoolExecutor(1 if comparison.baseline else len(sides)) as pool:
             prepared = list(pool.map(prepare, sides[::order]))
@@ -102,7 +103,7 @@ def _measure_turn(comparison: Comparison, networks: list[Loads], turn: int) -> l
             return list(pool.map(lambda measure: measure(), prepared))[::order]
 
 
-def _measure(ward: Ward, action: Action, *, is_feed: bool) -> Cost:
+def measure_action(ward: Ward, action: Action, *, is_feed: bool) -> Cost:
     """Count the work that follows the action too."""
     _, first = _settle(ward)
     before = cpu_seconds_by_process(ward.cluster)

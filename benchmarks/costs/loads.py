@@ -174,10 +174,13 @@ class Loads:
 
     @contextmanager
     def merges(self, duplicates: int) -> Iterator[Action]:
-        """Merge charts with one result each into one."""
+        """Merge charts of one result each. They differ only in the year of birth, so no desk must decide."""
         ward = self.ward
         survivor, *others = patients = [ward.new_patient() for _ in range(1 + duplicates)]
-        ward.send_all(ward.adt(each, "A01") for each in patients)
+        day = survivor.person.born.replace(day=1)
+        for year, each in enumerate(patients, 1930):
+            each.person = replace(survivor.person, mrns=each.person.mrns, born=day.replace(year=year), national_id="")
+        ward.admit_at_north(patients)
         panels = [replace(panel, results=panel.results[:1]) for panel in (ward.new_panel() for _ in patients)]
         ward.send_all(_result_messages(zip(patients, panels, strict=True)))
         messages = [merge_message(survivor.person, each.person, each.stay, ward.next_time()) for each in others]

@@ -9,7 +9,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from http import HTTPStatus
-from itertools import count
+from itertools import batched, count
 from typing import NamedTuple
 from urllib.parse import urlencode
 
@@ -58,6 +58,7 @@ _TIMEOUT_S = 120.0
 _RETRY_S = 1.0
 _FINAL_RETRIES = 30
 _BEDS_PER_CHECK = 50
+_ADMITTED_AT_ONCE = 50
 _LULL_S = 0.15
 _LULL_CORES = 0.1
 
@@ -203,9 +204,14 @@ class Ward:
         patients = [self.new_patient() for _ in range(beds)]
         for patient in patients[::_BEDS_PER_CHECK]:
             self.admit_at_both(patient)
-        self.send_all(self.adt(each, "A01") for each in patients if not each.identifier)
-        await_backlogs(self.cluster)
+        self.admit_at_north(each for each in patients if not each.identifier)
         return patients
+
+    def admit_at_north(self, patients: Iterable[Inpatient]) -> None:
+        """Send only their admissions. They go in groups, so that a slow machine finishes each in time."""
+        for group in batched(patients, _ADMITTED_AT_ONCE, strict=False):
+            self.send_all(self.adt(each, "A01") for each in group)
+            await_backlogs(self.cluster)
 
     def register(self, patient: Inpatient) -> None:
         """Give a patient a key, and an empty chart at North."""
