@@ -18,7 +18,7 @@ from benchmarks.costs.loads import Action, Loads
 from benchmarks.figures.steps import Program, running_ward
 from caretrace.client.http import Json
 from testnet.machine import cpu_seconds_by_process
-from testnet.pilot.network import await_backlogs
+from testnet.pilot.network import BACKLOGS, await_backlogs
 from testnet.pilot_bench.ward import Ward
 
 Load = Callable[[Loads], AbstractContextManager[Action]]
@@ -26,6 +26,8 @@ Cost = dict[str, float]
 """The metrics of one side in one turn."""
 
 METRICS = ("all ms", "custodian ms", "reader's node ms", "gateways ms", "blocks", "wait ms")
+_IDENTITY_WORKERS = ("treatments", "discovery", "person_notices", "match_notices")
+_ALL_WORK = (*BACKLOGS, *(f'work_pending{{follower="{each}"}}' for each in _IDENTITY_WORKERS))
 
 
 class Comparison(NamedTuple):
@@ -128,8 +130,8 @@ def _settle(ward: Ward) -> tuple[dict[str, float], Json]:
         ward.await_lull()
         used = cpu_seconds_by_process(ward.cluster)
         status = ward.operator().get("/v1/status", Json)
-        await_backlogs(ward.cluster)
-        if ward.operator().get("/v1/status", Json)["height"] == status["height"]:
+        has_waited = await_backlogs(ward.cluster, _ALL_WORK)
+        if not has_waited and ward.operator().get("/v1/status", Json)["height"] == status["height"]:
             return used, status
 
 

@@ -26,7 +26,7 @@ from testnet.votes import vote_for
 GENERATED_PATIENTS = 3
 _POLL_S = 0.2
 # Names of a node's metrics. One that the node does not report counts as zero, so a renamed one is not awaited.
-_BACKLOGS = (
+BACKLOGS = (
     "inbox_waiting",
     "mempool_transactions",
     'work_pending{follower="conversions"}',
@@ -101,7 +101,7 @@ def complete_pilot(cluster: Cluster, report_progress: Callable[[str], None]) -> 
         studies = SampleStudies(cluster)
         studies.open(UNIVERSITY_STUDY)
         studies.recruit_volunteers()
-    await_backlogs(cluster, (*_BACKLOGS, "journal_lag_seconds"))  # Writers wait for a journal from its first backup on.
+    await_backlogs(cluster, (*BACKLOGS, "journal_lag_seconds"))  # Writers wait for a journal from its first backup on.
     _pending_file(cluster).unlink()
 
 
@@ -110,19 +110,22 @@ def pilot_histories(today: date) -> list[History]:
     return [rosa_history(today), *(generate_history(seed, today) for seed in range(1, GENERATED_PATIENTS + 1))]
 
 
-def await_backlogs(cluster: Cluster, names: Sequence[str] = _BACKLOGS) -> None:
-    """Wait until North and South have stored and converted all that they have acknowledged.
+def await_backlogs(cluster: Cluster, names: Sequence[str] = BACKLOGS) -> bool:
+    """Wait until North and South have stored and converted all that they have acknowledged. Tell if any was left.
 
     Raises:
         ClusterError: that takes too long.
     """
     deadline = time.monotonic() + READY_TIMEOUT_S
+    has_waited = False
     for node in (cluster.place(NORTH.name), cluster.place(SOUTH.name)):
         catch_up(cluster, node)
         while backlogs := _backlogs_of(node, names):
             if time.monotonic() > deadline:
                 raise ClusterError(f"{node.name} does not finish its work: {', '.join(backlogs)}")
             time.sleep(_POLL_S)
+            has_waited = True
+    return has_waited
 
 
 def _backlogs_of(node: ClusterNode, names: Sequence[str]) -> list[str]:
