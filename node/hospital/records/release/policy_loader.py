@@ -6,6 +6,7 @@ about other charts. The policies are *outdated*, and must be loaded again, after
 * A row that was read for them has been written or removed. That includes the rows that were missing.
 * The ledger has a new record or rule in one of the person's charts.
 * She has asked to erase something that a loaded record repeats: a whole, a part, an original or another version.
+* Any wait, if an original awaits its conversion, because nobody knows yet what it repeats.
 * The store has had any write, and a chart's restrictions now read differently. Their owners keep some in memory.
 """
 
@@ -94,6 +95,7 @@ class PolicyLoader:
         state = self._context.state
         return (
             self._rows.has_changed
+            or self._policies.derivations.has_passed_unconverted()
             or any(map(self._is_newly_erased, self._repeated))
             or any(PEOPLE.get(state, chart) != entry for chart, entry in self._patients.items())
         )
