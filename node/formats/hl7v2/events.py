@@ -88,8 +88,8 @@ class Hl7Event:
         patient_class: PV1-2, such as I for an inpatient.
         visit, former_visit: the numbers in PV1-19 and MRG-5; empty if there is none.
         moved_visits: MRG-5 of each MRG segment. One A45 may move several visits.
-        occurred, admitted, discharged, expected: the time of ``event_s``, PV1-44, PV1-45 and PV2-8. They have no zone
-            if MSH-7 has none either.
+        occurred, sent, admitted, discharged, expected: the time of ``event_s``, MSH-7, PV1-44, PV1-45 and PV2-8. They
+            have no zone if MSH-7 has none either.
         is_correction: it may report that the text of a document or a report has changed.
     """
 
@@ -105,6 +105,7 @@ class Hl7Event:
     former_visit: str
     moved_visits: tuple[str, ...] = ()
     occurred: datetime | None = None
+    sent: datetime | None = None
     admitted: datetime | None = None
     discharged: datetime | None = None
     expected: datetime | None = None
@@ -146,6 +147,7 @@ def parse_hl7_event(message: bytes, forms: ConsentForms = NO_FORMS) -> Hl7Event:
             former_visit=whole.first("MRG", 5).strip('"'),
             moved_visits=tuple(parts[0] for parts in whole.all("MRG", 5) if parts[0].strip('"')),
             occurred=_instant(whole.first("EVN", 6) or whole.first("EVN", 2), header[6]),
+            sent=_instant(header[6], header[6]),
             admitted=_instant(whole.first("PV1", 44), header[6]),
             discharged=_instant(whole.first("PV1", 45), header[6], time_of_day="235959"),
             expected=_instant(whole.first("PV2", 8), header[6]),

@@ -117,7 +117,7 @@ class FileEntrance:
     ) -> list[PatientChange]:
         """Apply delivered Patients that fit a chart, or that somebody has confirmed to be its patient.
 
-        If they were read from an HL7 v2 ``message``, they have its time.
+        If they were read from an HL7 v2 ``message``, they have its time. A result has only that of MSH-7.
 
         Raises:
             IngestError: they have a protection that could not close the chart.
@@ -128,7 +128,8 @@ class FileEntrance:
         self._require_mrn(subject, stated)
         stated += await in_thread(self._merges_of, merged) if merged else []
         notice, _ = await in_thread(self._parse, message, reads_only=True) if message else (None, ())
-        time_s = self.statements.past_s(notice.occurred) if notice else self.statements.updated_s(people)
+        moment = notice and (notice.occurred if notice.kind == "ADT" else notice.sent)
+        time_s = self.statements.updated_s(people) or self.statements.past_s(moment)
         stated += statements_about(person, time_s) if subject.named else []
         source = replace(source, is_foreign=self._is_foreign(subject, mrns))
         changes = await self.statements.take(source, subject, stated)

@@ -103,7 +103,7 @@ def _is_routine_result(entry: InboxEntry) -> bool:
 
 
 def _without_times(notice: Hl7Event) -> Hl7Event:
-    untimed = dataclasses.replace(notice, event_s=0, recorded_s=0, sent_s=0, occurred=None)
+    untimed = dataclasses.replace(notice, event_s=0, recorded_s=0, sent_s=0, occurred=None, sent=None)
     return dataclasses.replace(untimed, fingerprint="", is_correction=False)
 
 

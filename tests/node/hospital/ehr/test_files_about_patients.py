@@ -319,6 +319,23 @@ async def test_an_imported_message_does_not_replace_the_name_of_a_later_one(nort
 
 
 @in_region
+async def test_an_imported_result_does_not_replace_the_name_of_a_later_message(north):
+    async with entrances_of(north, is_live=False) as way:
+        await register(north, "101")
+        await way.send("import hl7", "101", Said(), 20)
+        result = (
+            f"MSH|^~\\&|LAB|north|||{way.days_before(30):%Y%m%d%H%M%S}||ORU^R01|1|P|2.6",
+            "PID|||101^^^NORTH^MR||Lind^Ada||19600102",
+            "OBR|1||7|2823-3^Potassium^LN",
+            "OBX|1|NM|2823-3^Potassium^LN||4.1|mmol/L|||||F",
+        )
+
+        await way.send_file("import", "101", "\r".join(result))
+
+        assert person(north, "101").family == "Berg"
+
+
+@in_region
 async def test_a_second_mrn_in_a_file_finds_her_although_the_file_changes_nothing_else(north):
     async with entrances_of(north) as way:
         await register(north, "101")
