@@ -79,6 +79,7 @@ from node.hospital.records.store.derivation_table import (
     iter_chart_versions,
     read_row_unless_damaged,
 )
+from node.hospital.vault.errors import DataKeyDamagedError
 from node.hospital.vault.lru_cache import BoundedCache
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_versions
@@ -410,10 +411,12 @@ class Hl7MessageStore:
         if reports_wrong_patient(clinical.content):  # Until its conversion, only the inbox withholds those results.
             with _translate_conversion_errors():
                 converter = RecordConverter(self._components)
-                # It must not overtake the messages before it. The worker reports those that cannot be read.
-                for earlier in await in_thread(self._awaiting_conversion, chart):
-                    with suppress(*UNREADABLE):
-                        await converter.convert(earlier)
+                # It should not overtake the messages before it, but their faults must not stop it and all that follow.
+                # The worker reports those faults, and tries again.
+                with suppress(IngestError, UploadError, LabelKeyUnavailableError):
+                    for earlier in await in_thread(self._awaiting_conversion, chart):
+                        with suppress(*UNREADABLE, DataKeyDamagedError):
+                            await converter.convert(earlier)
                 await converter.convert(record)
 
     def _awaiting_conversion(self, chart: bytes) -> list[bytes]:
