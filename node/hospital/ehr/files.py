@@ -128,8 +128,9 @@ class FileEntrance:
         self._require_mrn(subject, stated)
         stated += await in_thread(self._merges_of, merged) if merged else []
         notice, _ = await in_thread(self._parse, message, reads_only=True) if message else (None, ())
-        moment = notice and (notice.occurred if notice.kind == "ADT" else notice.sent)
-        time_s = self.statements.updated_s(people) or self.statements.past_s(moment)
+        time_s = self.statements.updated_s(people)
+        if notice and not time_s:
+            time_s = self.statements.past_s(notice.occurred if notice.kind == "ADT" else notice.sent)
         stated += statements_about(person, time_s) if subject.named else []
         source = replace(source, is_foreign=self._is_foreign(subject, mrns))
         changes = await self.statements.take(source, subject, stated)
