@@ -445,6 +445,8 @@ def _span(period: Period, *, is_local: bool = False) -> Span | None:
     """Return the moments of a period; None if it is not a date."""
     start, end = period
     with suppress(FhirError):
+        if start and start == end:
+            return _moments(start, is_local)
         return _moments(start, is_local)[0] if start else -NEVER_MS, _moments(end, is_local)[1] if end else NEVER_MS
     return None
 
