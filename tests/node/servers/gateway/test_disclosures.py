@@ -226,6 +226,14 @@ async def test_the_pages_of_a_search_share_a_block_for_which_allergies_do_not_wa
             has_allergies.set()
         return found
 
+    disclose = nodes["south"].record_fetcher.disclose
+
+    async def send_full_page_first(holder: str, request: DisclosureRequest, records: list[bytes]) -> Any:
+        # A short list joins the pages only if one is under way.
+        await until(lambda: arrived or len(records) == 10)
+        return await disclose(holder, request, records)
+
+    monkeypatch.setattr(nodes["south"].record_fetcher, "disclose", send_full_page_first)
     monkeypatch.setattr(opener, "open_records", count_arrival)
     submitted = []
     commit = nodes["north"].key_release.servings.commit_envelope
