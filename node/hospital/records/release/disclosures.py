@@ -4,7 +4,7 @@
   withholds, and the reader signs the rest. So a withheld record does not count as read, and spends no use of a consent.
 * Keys leave only after the commit, and after each record has been checked again.
 * Lists that arrive together share a block. Full pages wait for each other, and take along the lists that are opened in
-  turns with them. The other lists wait only for each other. An allergy waits for no page, and an emergency for nothing.
+  turns with them. The other lists, such as allergies, wait only for each other. An emergency waits for nothing.
 * A signed list releases its keys once.
 * A request of an outage takes the same steps, and ``outage`` gives it its trace.
 """
