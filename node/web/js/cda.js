@@ -56,7 +56,7 @@ function readAttachment(body) {
 }
 
 /**
- * Return the title, the day, the confidentiality and the body of a CDA document; null if the XML is none.
+ * Return the title, the day and the body of a CDA document; null if the XML is none.
  * @param {Element} root
  */
 export function readCda(root) {
@@ -64,8 +64,7 @@ export function readCda(root) {
   const date = dayAt(root, 'effectiveTime');
   const letterhead = readLetterhead(root);
   const [file] = elementsAt(root, 'component/nonXMLBody/text');
-  const meta = { security: [...root.getElementsByTagNameNS('*', 'confidentialityCode')].map((each) => ({ code: each.getAttribute('code') })) };
-  if (file) return { resourceType: 'DocumentReference', meta, description: titleOf(root), date, letterhead, content: [{ attachment: readAttachment(file) }] };
+  if (file) return { resourceType: 'DocumentReference', description: titleOf(root), date, letterhead, content: [{ attachment: readAttachment(file) }] };
   const section = elementsAt(root, 'component/structuredBody/component/section').map((each) => readSection(each, 1));
-  return { resourceType: 'Composition', meta, title: titleOf(root), date, letterhead, section };
+  return { resourceType: 'Composition', title: titleOf(root), date, letterhead, section };
 }

@@ -400,37 +400,6 @@ test('the first page opens no genetic result, and none whose label her hospital 
   assert.deepEqual(await withoutSensitive({ me: { kind: 'staff' }, network: {} }, [[plain, ...others]]), [[plain]]);
 });
 
-const NEW_RESULT = { resourceType: 'Observation', status: 'final', code: { text: 'Test A' } };
-const CONVERTED = { ...NEW_RESULT, meta: { source: 'urn:caretrace:record:r-1', tag: [{ system: 'urn:caretrace:derived', code: 'hl7v2' }] } };
-const labelled = (system, code) => ({ ...NEW_RESULT, meta: { security: [{ system, code }] } });
-const orderMarked = (code) => `MSH|^~\\&|LAB||||20260501||ORU^R01|1|P|2.5\rORC|RE${'|'.repeat(27)}${code}\r`;
-const letterMarked = (code) => `<ClinicalDocument xmlns="urn:hl7-org:v3"><title>Letter</title><confidentialityCode code="${code}"/></ClinicalDocument>`;
-const attaching = (xml) => ({ resourceType: 'DocumentReference', description: 'Letter', content: [{ attachment: { contentType: 'text/xml', data: btoa(xml) } }] });
-for (const [what, contents, titles] of [
-  ['a result with a local confidentiality code', [labelled('urn:local', 'GEHEIM')], []],
-  ['a result with a misspelt label', [{ ...NEW_RESULT, meta: { securty: [{ code: 'R' }] } }], []],
-  ['a result that HL7 calls test data', [labelled('http://terminology.hl7.org/CodeSystem/v3-ActReason', 'HTEST')], ['Test A']],
-  ['a result beside a report with a local code', [NEW_RESULT, { ...labelled('urn:local', 'GEHEIM'), resourceType: 'DiagnosticReport' }], []],
-  ['a document with a label in words', [{ resourceType: 'DocumentReference', description: 'Letter', securityLabel: [{ text: 'secret' }] }], []],
-  ['a letter in CDA with a local code', [letterMarked('GEHEIM')], []],
-  ['an attached letter with a local code', [attaching(letterMarked('GEHEIM'))], []],
-  ['a letter in CDA of normal confidentiality', [letterMarked('N')], ['Letter']],
-  ['a result from a message with a local code', [CONVERTED, orderMarked('N~GEHEIM^Geheim')], []],
-  ['a result from a message under usual control', [CONVERTED, orderMarked('U^Usual control')], ['Test A']],
-  ['a result from a message that is not open', [CONVERTED], []],
-]) {
-  test(`the first page ${titles.length ? 'names' : 'does not name'} ${what}`, async () => {
-    const { titlesOf } = await load('pages/records/new_names.js');
-    const bytes = contents.map((content) => new TextEncoder().encode(typeof content === 'string' ? content : JSON.stringify(content)));
-    const opened = new Map(bytes.map((content, place) => [`r-${place}`, { content }]));
-    const reader = { me: { did: PIA, member: 'north' }, patient: PIA, hospitals: NORTH, names: { hospital: String }, opened };
-
-    const named = await titlesOf(reader, [[...opened.keys()].map((record) => ({ record, patient: PIA, category: 'laboratory', custodian: 'north' }))]);
-
-    assert.deepEqual(named, [titles]);
-  });
-}
-
 test('a study takes no place of a person on the first page', async () => {
   const look = (actor, day, more) => ({ count: 1, records: {}, newest: { ...LINE, origin: 'ledger', actor, actor_name: actor.slice(-2), time: `2026-05-0${day}T10:00:00Z`, ...more } });
   const groups = [look('did:key:Re', 9, { action: 'export-for-study', state: 'done' }), ...['Al', 'Bo', 'Cy', 'Di'].map((name, i) => look(`did:key:${name}`, 8 - i))];

@@ -1,15 +1,15 @@
 // Names a patient's new letters and results on Home. Titles are encrypted, so this reads the records.
-import { resourceShown } from '../../js/fhir_xml.js';
 import { labelsByTag } from '../../js/labels.js';
 import { loadMoreWords, loadWordsOf } from '../../words/words.js';
 import { ownPurpose } from '../my_records.js';
 import { categoriesOf } from '../names.js';
 import { describeRecord } from '../record_description.js';
 import { openRecords } from '../record_list.js';
-import { isDerived, originalOf } from '../summary/derived.js';
 import { unique } from '../summary/entries.js';
 import { h } from '../view.js';
-import { isMarkedBySender, ORDINARY } from './sender_marks.js';
+
+// Most letters say that their confidentiality is normal, which is a label too.
+const ORDINARY = ['U', 'L', 'M', 'N'];
 
 /**
  * The groups without their genetic and labelled records. A tag that her hospital does not explain counts as sensitive.
@@ -28,7 +28,6 @@ export async function withoutSensitive({ me, network }, groups) {
 
 /**
  * The titles in each group of records, the latest by its own date first. A record that cannot be opened has none.
- * If a sender has marked one as confidential, none has a title: the mark also covers its facts, parts and wholes.
  * @param {any} reader
  * @param {any[][]} groups as the ledger lists them
  * @returns {Promise<string[][]>}
@@ -37,15 +36,7 @@ export async function titlesOf(reader, groups) {
   await Promise.all([loadMoreWords(), loadWordsOf('chart')]);
   const newest = groups.map((records) => records.map((record) => ({ ...record, chart: record.patient })));
   await openRecords(reader, newest.flat(), ownPurpose(reader), h('div'));
-  /** @type {Map<string, Uint8Array>} */
-  const contents = new Map(newest.flat().filter(({ record }) => reader.opened.has(record)).map(({ record }) => [record, reader.opened.get(record).content]));
-  if ([...contents.values()].some(isMarkedBySender)) return groups.map(() => []);
-  // A converted fact does not repeat the mark of its original.
-  const isChecked = (/** @type {any} */ { record }) => {
-    const resource = contents.has(record) && resourceShown(contents.get(record));
-    return contents.has(resource && isDerived(resource) ? originalOf({ resource }) : record);
-  };
-  return newest.map((records) => unique(records.filter(isChecked)
+  return newest.map((records) => unique(records.filter(({ record }) => reader.opened.has(record))
     .map((record) => describeRecord(reader, record))
     .filter(({ isNamed }) => isNamed)
     .sort((a, b) => (Date.parse(b.moment) || 0) - (Date.parse(a.moment) || 0))
