@@ -114,7 +114,7 @@ def plan_conversion(workspace: PlanningWorkspace) -> ConversionPlan | None:
 
 
 def _begin_row(row: SourceConversionState, version: bytes, content: bytes) -> None:
-    """Clear what the conversion of a version finds anew."""
+    """Clear what each conversion of a version finds again."""
     row.reopen()
     if row.version != version:
         row.is_repeated = False
