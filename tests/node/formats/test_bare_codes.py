@@ -17,6 +17,7 @@ def bare_codes_of(resource):
     ("concept", "is_bare"),
     [
         ({"coding": [HIV]}, True),
+        ({"coding": [{"system": "urn:north"}, HIV]}, True),
         ({"coding": [HIV], "text": " 86406008 "}, True),
         ({"coding": [HIV | {"display": "-"}]}, True),
         ({"coding": [HIV, {"system": "urn:north", "code": "D17"}], "text": "d17"}, True),
@@ -26,6 +27,7 @@ def bare_codes_of(resource):
         ({"coding": [HIV, {"system": "http://hl7.org/fhir/sid/icd-10-cm", "code": "B20"}]}, False),
         ({"coding": [{"system": "http://hl7.org/fhir/sid/icd-10", "code": "J45.9"}]}, False),
         ({"coding": [{"system": "urn:north", "code": "Asthma", "display": "Asthma"}]}, False),
+        ({"coding": [HIV, {"system": "urn:north", "code": "HIV infection"}]}, False),
         (
             {"coding": [{"system": "http://terminology.hl7.org/CodeSystem/data-absent-reason", "code": "unknown"}]},
             False,

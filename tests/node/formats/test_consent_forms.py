@@ -2,7 +2,7 @@
 
 import pytest
 
-from node.formats.fhir.consent_forms import NO_FORMS, ConsentForms
+from node.formats.fhir.consent_forms import NO_FORMS, ConsentForms, name_of_flag
 
 VALUES = {"NO": "opt-out", "YES": "opt-in"}
 
@@ -79,3 +79,15 @@ def test_forms_are_versions_of_each_other_if_only_a_final_date_or_version_differ
 def test_all_sharing_forms_of_a_hospital_ask_the_same_question(forms, other, is_same):
     assert forms.is_same_form(["HIE OPT OUT"], [other]) == is_same
     assert forms.is_same_form([other], ["HIE OPT OUT"]) == is_same
+
+
+@pytest.mark.parametrize(
+    ("mark", "name"),
+    [("PD1-12", "PD1-12 Y"), ("PD1-12 U", "PD1-12 U"), ("ARV LOC", "ARV-3 LOC"), ("ARV", "ARV-3"), ("label", "")],
+)
+def test_the_setting_names_a_flag_by_its_field_and_its_value(mark, name):
+    assert name_of_flag(mark) == name
+
+
+def test_the_meaning_of_a_flag_is_not_that_of_a_form_with_its_name():
+    assert ConsentForms({"PD1-12": "unrelated"}).meaning_of(["PD1-12"]) is None

@@ -16,6 +16,7 @@ from node.formats.fhir.privacy_choices import (
     opt_out_flags,
     read_again,
     source_of_opt_out,
+    title_of,
 )
 
 TODAY = date(2027, 6, 15)
@@ -33,6 +34,7 @@ FORMS = ConsentForms(
 )
 NOT_NAMED = "PAPER"
 ACTOR = [{"reference": {"reference": "Organization/1"}}]
+OTHER_PURPOSES = ("HRESCH", "CLINTRCH", "HMARKT", "HDIRECT", "FAMRQT")
 
 
 def coded(*codes):
@@ -80,6 +82,8 @@ def conclusion(original):
         (consent(type="deny", actor=ACTOR), "task"),
         (consent(type="deny", data=[{"meaning": "instance"}]), "task"),
         (consent(type="deny", purpose=[{"code": "HRESCH"}]), "unrelated"),
+        (consent(type="deny", purpose=[{"code": each} for each in OTHER_PURPOSES]), "unrelated"),
+        (consent(type="deny", purpose=[{"code": "HRESCH"}], provision=[{"type": "deny"}]), "task"),
         (consent(type="deny", purpose=[{"code": "HOPERAT"}]), "task"),
         (consent(type="deny", action=[coded("correct")]), "task"),
         (consent(type="deny", provision=[{"type": "permit"}]), "task"),
@@ -236,6 +240,33 @@ def test_a_choice_counts_within_its_period_with_a_day_of_grace_for_time_zones(or
 
 
 @pytest.mark.parametrize(
+    ("original", "step"),
+    [
+        (consent(type="deny", actor=ACTOR), "paused"),
+        (consent(policy="EMRGONLY", scope=""), "paused"),
+        (consent("HIE", type="deny", scope=""), "paused"),
+        (consent(type="deny", scope=""), "in doubt"),
+        (release("R", type_system="LOCAL"), "paused"),
+        (release("R", type_system="LOCAL", type_text="FLU VACCINE"), "nothing"),
+        (release("A", type_code="110", type_system="LOCAL"), "nothing"),
+    ],
+)
+def test_a_partial_refusal_pauses_only_if_its_codes_or_its_words_are_about_sharing(original, step):
+    assert read(original).step == step
+
+
+@pytest.mark.parametrize(
+    ("original", "title"),
+    [
+        (segment("F17", type_code="X7", type_text="DISSENT"), "DISSENT, F17, X7"),
+        (consent("Dissent", policy="EMRGONLY"), "Dissent, EMRGONLY"),
+    ],
+)
+def test_a_task_names_its_form_in_the_forms_own_words(original, title):
+    assert title_of(read(original).original) == title
+
+
+@pytest.mark.parametrize(
     ("original", "decided"),
     [
         (consent(period={"start": "2027-01-01"}, elements={"dateTime": "2027-02-01T10:30:00Z"}), "20270201103000+0000"),
@@ -265,6 +296,11 @@ def test_a_choice_is_dated_by_its_signature_or_else_its_start_but_never_by_a_pla
         ("202701011200", "20270101", False),
         ("202701011200+0100", "202701011100-0500", False),
         ("202701021200+0100", "202701011100-0500", True),
+        ("202701011200-0500", "202701011300+0100", True),
+        ("202701011200+0100", "202701011100+0000", False),
+        ("20270101-0500", "20270101+0100", False),
+        ("202701011200+0100", "202701011100", False),
+        ("202701011200", "202701011100+0100", False),
         ("20270101", "", False),
         ("", "20270101", False),
     ],

@@ -31,6 +31,7 @@ FORMS = {
         ),
         *("Datenweitergabe Versicherter", "Datenübermittlung an Hausarzt, Abrechnung"),
         *("Use or disclosure for treatment, research", "Use or disclosure of PHI", "Data sharing and/or research"),
+        "Regional exchange",
     ],
     ("in doubt", "in doubt"): ["Care Everywhere refusal", "Dissent"],
     ("nothing", "in doubt"): [
@@ -48,6 +49,7 @@ FORMS = {
         *("Advance directive", "Patientenverfügung", "Vaccine information statement", "Text and email opt-out"),
         *("Out-of-network billing", "Conditions of admission", "Patient portal opt-out", "Hiermit lehne ich Fotos ab"),
         *("Authorization to use or disclose PHI for research", "Release of information to family and/or friends"),
+        "https://example.org/forms/disclosure-to-family",
     ],
 }
 

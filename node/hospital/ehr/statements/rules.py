@@ -301,8 +301,7 @@ def _name(statement: Name, known: Known) -> Decision:
         return Decision("ignored", "it has no real given name")
     after = apply_demographics_update(person, statement.person)
     if after == person:
-        is_former = statement.person.family in person.former or statement.person.version in person.earlier
-        return Decision("ignored", "it is a former name") if is_former else KNOWN
+        return Decision("ignored", "it is a former name") if statement.person.version in person.earlier else KNOWN
     if is_late(statement.time_s, known.file_times.get("name", 0)):
         return _OUTDATED
     if not known.has_live_source or person.version == known.by_files.version or _only_adds(person, after):

@@ -9,9 +9,12 @@ import pytest
 from node.formats.fhir.consent_forms import NO_FORMS, ConsentForms
 from node.formats.fhir.privacy_choices import PrivacyChoice
 from node.hospital.people.opt_out_rules import (
+    IN_FILE,
+    UNCLEAR_ORDER,
     StoredChoice,
     agree_with_flags,
     apply_choices,
+    choices_for_tasks,
     refusals_in_force,
     standing_of,
 )
@@ -92,6 +95,16 @@ def test_a_later_permission_counts_only_on_a_version_of_the_form_or_another_shar
     stored = after([refusal("20270101")], [permission("20270201", form=form)])
 
     assert standings(stored, ConsentForms(setting)) == [standing]
+
+
+@pytest.mark.parametrize(
+    ("refused_in", "permitted_in", "standing"),
+    [("", IN_FILE, "holds"), (IN_FILE, IN_FILE, "ended"), (IN_FILE, "", "ended")],
+)
+def test_a_files_permission_ends_only_a_files_refusal(refused_in, permitted_in, standing):
+    refused = refusal("20270101", source=refused_in + CONSENT)
+
+    assert standings(after([refused], [permission("20270201", source=permitted_in + SEGMENT)])) == [standing]
 
 
 @pytest.mark.parametrize("source", [CONSENT, SEGMENT])
@@ -195,3 +208,37 @@ def test_a_refusal_of_which_only_the_flag_was_known_is_not_new_when_it_comes_aga
 
     found = [(standing_of(each, stored, NO_FORMS) if each.is_refusal else "permits", each.seen_ms) for each in stored]
     assert found == [(standing, noon_ms(day)) for standing, day in expected]
+
+
+def read_as(reading, **changes):
+    return replace(refusal(), reading=reading, **changes)
+
+
+@pytest.mark.parametrize(
+    ("is_in_force", "choice", "reading"),
+    [
+        pytest.param(True, refusal(), "opt-out", id="a resend"),
+        pytest.param(True, read_as("undecided"), "opt-out", id="the desk has confirmed just this form"),
+        pytest.param(True, read_as("undecided", terms="L"), "undecided", id="its terms have changed"),
+        pytest.param(True, read_as("unrelated"), "task", id="its source no longer states the refusal"),
+        pytest.param(False, refusal(), "task", id="an ended refusal, or a new one like it"),
+        pytest.param(False, refusal(signature="17"), "opt-out", id="its number shows that it is the ended one"),
+        pytest.param(False, read_as("unrelated"), "unrelated", id="another subject"),
+    ],
+)
+def test_the_desk_gets_a_task_if_a_choice_leaves_open_whether_she_refuses(is_in_force, choice, reading):
+    stored = after([refusal()])
+
+    tasks = choices_for_tasks(stored if is_in_force else ended_by_desk(stored), [choice], (), NO_FORMS)
+
+    assert [each.reading for each in tasks] == [reading]
+
+
+@pytest.mark.parametrize(
+    ("permitted", "expected"),
+    [("20261201", []), ("20270101", [("task", UNCLEAR_ORDER)]), ("20270201", [("ended", "")])],
+)
+def test_a_refusal_has_a_task_while_a_permission_may_be_later(permitted, expected):
+    tasks = choices_for_tasks(after([refusal("20270101")], [permission(permitted)]), [], [CONSENT], NO_FORMS)
+
+    assert [(each.reading, each.terms) for each in tasks] == expected

@@ -1,6 +1,7 @@
 """What an original and its derived records mean for each other's release (docs/rules/conversion.md, Release)."""
 
 from node.hospital.records.store.derivation_table import STAND_IN_PREFIX, ConversionRoleFlags
+from node.ledger.contracts.entries import RECORDS
 from tests.support.given_conversions import (
     CORRECTION,
     DAY,
@@ -177,6 +178,23 @@ ERASED_FACT = together(EARLIER_FACT, erased(RESULT))
 )
 def test_a_new_original_waits_for_its_conversion_if_it_may_repeat_a_hidden_fact(facts, readers):
     assert who_gets(LETTER, *facts) == readers
+
+
+@table(
+    "facts, has_passed",
+    {
+        "it is converted": ([original()], False),
+        "it waits for its conversion": ([ERASED_FACT, unconverted()], False),
+        "it is open before its conversion": ([unconverted()], True),
+    },
+)
+def test_a_decision_can_be_outdated_by_any_erasure_only_if_it_has_left_an_unconverted_original_open(facts, has_passed):
+    chart = chart_with(*facts)
+    reader = chart.reader()
+
+    reader.limits_of(LETTER, RECORDS.get(chart.state, LETTER), chart.facts_of(LETTER))
+
+    assert reader.has_passed_unconverted() is has_passed
 
 
 @table(

@@ -270,6 +270,9 @@ REASONS = {
     "by_dora": consent_by_dora,
     "dora_frozen": lambda _: {"frozen_account": DORA.key},
     "in_doubt": lambda _: {"is_in_doubt": True},
+    "paused": lambda _: {"step": "paused"},
+    "unknown_form": lambda _: {"step": "in doubt"},
+    "plain_allergy": lambda _: {"is_plain_allergy": True},
     "unreadable": lambda _: {"is_unreadable": True},
     "hides": lambda world: world.exclude(world.pia, tags=(TOPIC,)),
     "hides_ordinarily": lambda world: world.exclude(world.pia, tags=(TOPIC,), in_emergencies=False),
@@ -384,6 +387,10 @@ in_doubt                      .        .        .         .        doubt     .  
 in_doubt+treats+from_july     .        .        .         denied   doubt     .         denied   .
 in_doubt+by_dora              .        .        .         .        .         .         .        .
 in_doubt+by_dora+dora_frozen  .        frozen   frozen    frozen   doubt     .         frozen   frozen
+paused                        .        .        .         .        doubt     .         .        .
+paused+plain_allergy          .        .        .         .        doubt     .         .        .
+unknown_form                  .        .        .         .        doubt     .         .        .
+unknown_form+plain_allergy    .        .        .         .        .         .         .        .
 copied                        .        .        .         .        outage/.  .         .        .
 unreadable                    .        .        .         .        .         .         .        .
 unreadable+hides              .        denied   doubt     doubt    doubt     doubt     doubt    doubt
@@ -423,6 +430,40 @@ def test_each_reason_closes_just_its_ways(row):
     assert world.decisions(world.policy(**restrictions)) == dict(zip(WAYS, expected, strict=True))
 
 
+def test_the_holder_of_an_unreadable_copy_leaves_each_read_to_the_custodian_who_may_have_checked_it():
+    world = World()
+    world.exclude(world.pia, tags=(TOPIC,))
+
+    assert world.decisions(world.policy(is_unreadable=True, is_copy=True)) == {
+        "patient": ".",
+        "delegate": "outage",
+        **dict.fromkeys(("own_staff", "consent", "treatment", "emergency"), "outage/doubt"),
+        **dict.fromkeys(("copy", "study"), "doubt"),
+    }
+
+
+@pytest.mark.parametrize(("in_emergencies", "expected"), [(False, "."), (True, "doubt")])
+def test_an_open_emergency_decides_about_an_unreadable_record_also_if_the_permit_names_a_consent(
+    in_emergencies, expected
+):
+    world = World()
+    consent_for_west(world)
+    world.exclude(world.pia, tags=(TOPIC,), in_emergencies=in_emergencies)
+
+    assert world.read_and_search(world.policy(is_unreadable=True), world.permit_of(ELI)) == expected
+
+
+@pytest.mark.parametrize(("categories", "expected"), [(("laboratory",), "."), (("laboratory", "genetics"), "doubt")])
+def test_a_consent_without_a_hidden_topic_opens_an_unreadable_record_only_with_all_its_categories(categories, expected):
+    world = World()
+    world.revoke(world.consent)
+    world.grant(sharing_with("south", provisions=(provision("deny", tags=(TOPIC,)),)))
+    world.grant(sharing_with("south", categories=("laboratory",)))
+    policy = world.policy(replace(FEBRUARY, categories=categories), is_unreadable=True)
+
+    assert world.read_and_search(policy, world.permit_of(world.ben)) == expected
+
+
 def test_a_legal_claim_overrides_the_patients_choices_but_no_hold():
     world = World()
     claim = replace(world.permit_of(NORA), consent=BY_CLAIM)
@@ -451,7 +492,12 @@ def test_the_patient_learns_of_her_opt_out_wherever_she_is_registered():
 
 
 @pytest.mark.parametrize(
-    ("code", "advice"), [("derived", "hold a copy of that original"), ("record.damaged", "ask that hospital")]
+    ("code", "advice"),
+    [
+        ("derived", "hold a copy of that original"),
+        ("record.damaged", "ask that hospital"),
+        ("vault.unreachable", "a consent or an emergency may open its copy"),
+    ],
 )
 def test_a_refusal_that_the_reader_can_get_around_says_how(code, advice):
     assert advice in refusal_message(code)

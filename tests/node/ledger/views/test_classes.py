@@ -44,16 +44,24 @@ class InTwoCharts(RecordClass, frozen=True):
     charts = (PIA, SAM)
 
 
+class WithAFormerId(RecordClass, frozen=True):
+    needs_own_id = True
+
+
+class WithAChartThatTheLedgerLacks(RecordClass, frozen=True):
+    charts = (PIA, NOBODY)
+
+
 def itself(known):
     return known
 
 
-def classes_of(facts, known=(None, None), reader=BEN):
+def classes_of(facts, known=(None, None), reader=BEN, kind=InTwoCharts):
     """Return what a decision gets for ``RECORD`` and for ``OTHER``. They are alike, unless the facts say otherwise."""
     state = given(record(OTHER), *facts)
     classes = RecordClasses(state, NOW_MS)
     return [
-        classes.decide(reader, itself, InTwoCharts(record=name, entry=RECORDS.get(state, name), facts=its))
+        classes.decide(reader, itself, kind(record=name, entry=RECORDS.get(state, name), facts=its))
         for name, its in zip((RECORD, OTHER), known, strict=True)
     ]
 
@@ -116,6 +124,19 @@ PARTS = (replace(LABORATORY, together=(OLD,)), replace(LABORATORY, together=(NOB
 )
 def test_of_a_holders_facts_only_those_count_that_a_rule_tests(facts, known, shares):
     one, other = classes_of(facts, known)
+
+    assert (one is other) is shares
+
+
+@table(
+    "kind, shares",
+    {
+        "a rule may name an id from before a move": (WithAFormerId, False),
+        "the ledger does not have her other chart yet": (WithAChartThatTheLedgerLacks, True),
+    },
+)
+def test_what_a_holder_knows_of_her_other_charts_counts_if_a_rule_can_test_it(kind, shares):
+    one, other = classes_of([], kind=kind)
 
     assert (one is other) is shares
 

@@ -31,8 +31,10 @@ from caretrace.protocol.emergency import (
 )
 from caretrace.protocol.members import MemberChanged, ProposalMade, TreatingChanged
 from caretrace.protocol.people import (
+    DelegationEnded,
     DelegationMade,
     GuardianAppointed,
+    GuardianshipEnded,
     KeyRotated,
     PatientRegistered,
     PractitionerRevoked,
@@ -357,6 +359,8 @@ LATER = format_time_ms(LATER_S * 1000)
             [],
             {"delegate": encode_did(SAM), "attested_by": ["east", "north"]},
         ),
+        "a former delegate": (done(DelegationEnded(PIA, SAM, PIA)), [], {"delegate": encode_did(SAM)}),
+        "a former guardian": (done(GuardianshipEnded(PIA, SAM, "north")), [], {"delegate": encode_did(SAM)}),
         "a request for a consent": (
             done(REQUESTED),
             [],
