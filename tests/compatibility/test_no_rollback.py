@@ -5,11 +5,11 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 import pytest
-import tomlkit
 
 from node.hospital.backup.journal.restore_point import read_restore_point
 from node.hospital.backup.sets import BackupFolder
 from node.settings.home import Home
+from tests.support.own_backups import back_up_with_a_journal, new_backup_key
 from tests.support.past_release import PREVIOUS, past_release
 from tests.support.running_network import RunningNetwork, installed_program, running_network, until
 
@@ -29,25 +29,13 @@ class Upgraded:
         return str(self.old.place("north").home)
 
 
-def back_up_with_a_journal(network: RunningNetwork) -> None:
-    backups = network.folder.parent / "backups"
-    backups.mkdir()
-    recipient = network.ask("backup", "key", "backup.key", "--no-passphrase")["recipient"]
-    path = network.place("north").home / "config.toml"
-    settings = tomlkit.parse(path.read_text())
-    settings.update(backup_folder=str(backups), backup_to=[recipient], backup_minutes=1440)
-    path.write_text(tomlkit.dumps(settings))
-    network.restart("north")
-    until(lambda: any(backups.glob("sets/*.json")) and "journal_behind" not in str(network.status("north")))
-
-
 @pytest.fixture(scope="module")
 def upgraded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Upgraded]:
     folder = tmp_path_factory.mktemp("r") / "net"
     with running_network(folder, "--no-people", program=past_release(PREVIOUS).program) as old:
         new = replace(old, program=installed_program())
         old.enrol()
-        back_up_with_a_journal(old)
+        back_up_with_a_journal(old, "north", folder.parent / "backups", new_backup_key(old))
         record = old.add_record()
         new.restart("north")
         (later := folder.parent / "later.txt").write_text("Written after the upgrade.")

@@ -16,11 +16,15 @@ from pathlib import Path
 import pytest
 
 from caretrace.protocol.versions import RELEASED
+from node.hospital.backup.journal.restore_point import read_restore_point
+from node.hospital.backup.sets import BackupFolder
+from node.settings.home import Home
 from testnet.chart_page import ChartPageClient
 from testnet.cluster import await_gateways, gateway_pid, start_gateways
 from tests.support.feeding_hospital import ALLERGIES, MRNS, Hospital
 from tests.support.fixtures.stored_homes_fixtures import await_owed_entries
 from tests.support.jumping_clock import build_clock, give_clock, needs_compiler
+from tests.support.own_backups import back_up_with_a_journal, new_backup_key
 from tests.support.past_release import (
     PREVIOUS,
     RELEASE_0_8,
@@ -163,20 +167,23 @@ def assert_exclusion_holds(patient: str, born: str, home: Hospital, other: Hospi
     assert [hospital.readable_values() for hospital in hospitals] == [crp_values] * 2
 
 
-def back_up(network: RunningNetwork, hospital: Hospital) -> None:
-    await_charts(network)
-    recipient = network.ask("backup", "key", "backup.key", "--no-passphrase")["recipient"]
-    network.ask("backup", "create", "backups", "--to", recipient, "--home", str(network.place(hospital.name).home))
+def backups_of(hospital: Hospital) -> Path:
+    return hospital.network.folder.parent / f"backups-{hospital.name}"
 
 
 def lose_the_disk_and_restore(network: RunningNetwork, hospital: Hospital) -> None:
-    """The new release restores the backup that the old one has just made."""
+    """Restore the first backup, which the old release has made, and all later results from its journal."""
     home = network.place(hospital.name).home
     network.kill(hospital.name)
     shutil.rmtree(home)
+    # A node makes a backup soon after each start, and a restore takes the newest.
+    for later in BackupFolder(backups_of(hospital)).names()[1:]:
+        for file in backups_of(hospital).glob(f"sets/{later}.*"):
+            file.unlink()
     organisation_key = network.folder / "cold" / f"{hospital.name}-organisation.key"
     keys = ("--key", "backup.key", "--organisation-key", str(organisation_key))
-    network.ask("restore", "backups", *keys, "--home", str(home))
+    network.ask("restore", str(backups_of(hospital)), *keys, "--home", str(home))
+    assert read_restore_point(Home(home)).is_whole
     give_clock(network, hospital.name)
     network.start(hospital.name)
 
@@ -252,13 +259,16 @@ def assert_nothing_is_left_to_repair(hospitals: list[Hospital]) -> None:
         assert "Traceback" not in hospital.network.log(hospital.name)
 
 
-def test_charts_choices_and_backups_outlast_an_upgrade_from_the_previous_release_node_by_node(tmp_path_factory):
+def test_charts_backups_and_journals_outlast_an_upgrade_from_the_previous_release_node_by_node(tmp_path_factory):
     folder = tmp_path_factory.mktemp("u") / "net"
     with ExitStack() as processes, network_with_feeds(PREVIOUS, folder) as (old, hospitals):
         new = replace(old, program=installed_program())
         north, south = hospitals
         record_at_north, consent = share_a_record(old, "ada", "north", reader="south")
         record_at_south, _ = share_a_record(old, "mona", "south", reader="north")
+        recipient = new_backup_key(old)
+        for hospital in hospitals:
+            back_up_with_a_journal(old, hospital.name, backups_of(hospital), recipient)
 
         upgrade_under_the_feeds(new, "north", hospitals)
         read_in_both_directions(north, south)
@@ -272,7 +282,7 @@ def test_charts_choices_and_backups_outlast_an_upgrade_from_the_previous_release
         assert_exclusion_holds("ada", "19511123", north, south)
         assert_exclusion_holds("mona", "19920716", south, north)
 
-        back_up(old, south)
+        # Only the previous release has written to this journal.
         lose_the_disk_and_restore(new, south)
         upgrade_gateway(new, "south", processes)
         read_in_both_directions(north, south)
@@ -284,6 +294,11 @@ def test_charts_choices_and_backups_outlast_an_upgrade_from_the_previous_release
             upgrade_under_the_feeds(new, name, hospitals)
         read_in_both_directions(north, south)
         export_with_both_programs(old, new, north.chart, folder.parent)
+        send_and_read(north, south)
+
+        # Both releases have written to this one.
+        lose_the_disk_and_restore(new, north)
+        read_in_both_directions(north, south)
         send_and_read(north, south)
         assert_nothing_is_left_to_repair(hospitals)
 
