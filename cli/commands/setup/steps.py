@@ -526,7 +526,8 @@ def _ask_about_privacy(setup: SetupWizard) -> Changes:
     old = setup.config.source
     changes: Changes = {}
     if setup.is_given("--confidentiality-codes"):
-        pairs = _ask_for_pairs(setup, "Labels of local confidentiality codes", "--confidentiality-codes", {})
+        question = "Labels of local confidentiality codes"
+        pairs = _ask_for_pairs(setup, question, "--confidentiality-codes", old.confidentiality_codes)
         changes |= _in("source", confidentiality_codes={code: each.upper() for code, each in pairs.items()})
     # A form with values of its own has a table, which no pair can state.
     plain = {name: each for name, each in old.consent_forms.items() if isinstance(each, str)}
@@ -544,8 +545,17 @@ def _ask_about_privacy(setup: SetupWizard) -> Changes:
 def _ask_for_pairs(
     setup: SetupWizard, question: str, option: str, old: Mapping[str, str], *, has_lists: bool = False
 ) -> dict[str, str]:
-    """With ``has_lists``, a word without a name continues the value before it."""
-    answer = setup.ask(question, option, ",".join(f"{name}={value}" for name, value in old.items()) or NONE)
+    """Return the old pairs with those of the answer, or none at all for ``none``.
+
+    An answer that names one form or code must not end the protection that the others give.
+    With ``has_lists``, a word without a name continues the value before it.
+    """
+    shown = ",".join(f"{name}={value}" for name, value in old.items())
+    answer = setup.ask(question, option, shown or NONE)
+    if not answer:
+        return {}
+    if answer == shown:  # A name from config.toml may have a comma.
+        return dict(old)
     pairs = dict[str, str]()
     for each in filter(str.strip, answer.replace(";", ",").split(",")):
         name, _, value = map(str.strip, each.partition("="))
@@ -555,7 +565,11 @@ def _ask_for_pairs(
         if not (name and value):
             raise usage_error(f"{option}: write {each.strip()!r} as NAME=VALUE")
         pairs[name] = value
-    return pairs
+    named = {name.casefold() for name in pairs}
+    kept = {name: value for name, value in old.items() if name.strip().casefold() not in named}
+    if kept:
+        print_status(f"These stay too: {', '.join(kept)}. To remove one, edit config.toml.")
+    return kept | pairs
 
 
 def configure_patient_identity(setup: SetupWizard) -> str:

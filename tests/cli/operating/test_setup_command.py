@@ -304,6 +304,36 @@ def test_the_time_zone_the_senders_categories_and_sensitive_tests_are_saved_if_t
     assert source["sender_encodings"] == {"LAB": "utf-8, windows-1250", "RIS": "windows-1252"}
 
 
+def test_naming_one_form_code_or_sender_keeps_the_others(folder: Path) -> None:
+    tables = {
+        "consent_forms": ("opt-out", "opt-in"),
+        "sensitive_tests": ("HIV", "PSY"),
+        "confidentiality_codes": ("PSY", "V"),
+        "sender_categories": ("laboratory", "imaging"),
+        "sender_encodings": ("windows-1252", "windows-1250"),
+    }
+    feed = f"hl7 --unattended --mllp 127.0.0.1:2575 --number-system {SYSTEM}"
+    options = {f"--{name.replace('_', '-')}": values for name, values in tables.items()}
+    setup(folder, feed + "".join(f" {option} AA={old},BB={old}" for option, (old, _) in options.items()))
+
+    done = setup(folder, feed + "".join(f" {option} bb={new},CC={new}" for option, (_, new) in options.items()))
+
+    for name, (old, new) in tables.items():
+        assert saved(folder)["source"][name] == {"AA": old, "bb": new, "CC": new}
+    assert done.stderr.count("These stay too: AA.") == len(tables), done.stderr
+
+
+def test_a_form_whose_name_has_a_comma_stays_until_all_are_removed(folder: Path) -> None:
+    with (folder / "north/config.toml").open("a") as file:
+        file.write('[source.consent_forms]\n"Sharing, regional" = "opt-out"\n')
+    feed = f"hl7 --unattended --mllp 127.0.0.1:2575 --number-system {SYSTEM}"
+
+    assert setup(folder, feed).returncode == 0
+    assert saved(folder)["source"]["consent_forms"] == {"Sharing, regional": "opt-out"}
+    assert setup(folder, f"{feed} --consent-forms none").returncode == 0
+    assert not saved(folder)["source"].get("consent_forms")
+
+
 def test_partners_and_the_national_identifier_are_saved_also_without_keyless_registration(folder: Path) -> None:
     options = "--partners 'South, east' --national-system urn:oid:2.999.9 --national-authority NHS"
     done = setup(folder, f"hl7 --mllp 127.0.0.1:2575 --number-system {SYSTEM} {options}")
