@@ -164,6 +164,7 @@ async def opt_out_in_ehr(s: Scene) -> None:
     await s.everybody_asks(RARE_MOMENT)
     await report(s, "A31", s.ehr.pid(s.person), f"CON|1|001{'|' * 9}A")
     s.person.protected_at = s.person.opted_out_at = ""
+    s.person.agreed_at.add(s.at)
 
 
 @event(when=_is_in_bed, weight=3, alive=True)

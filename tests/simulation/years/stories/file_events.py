@@ -32,9 +32,11 @@ async def _decide(s: Scene, decision: str, *kinds: str) -> None:
 async def end_opt_out_of_ehr(s: Scene) -> None:
     """{s.person} opts out in the EHR of {s.at}. The desk ends that, and the EHR repeats the old form"""
     form = f"CON|1|001{'|' * 9}R||{_now(s)}"
-    # Only the form's own date counts, and not that of its message.
-    send = partial(_add_file, s) if s.maybe("as a file") else partial(report, s, "A31", s.ehr.pid(s.person))
+    is_file = s.maybe("as a file")
+    send = partial(_add_file, s, stamp=_now(s)) if is_file else partial(report, s, "A31", s.ehr.pid(s.person))
     await send(form)
+    if is_file and s.at in s.person.agreed_at:
+        await _decide(s, "done", "file_refusal")
     s.person.protected_at = s.person.opted_out_at = s.at
     if s.maybe("then a file with her agreement of 2019"):
         await _add_file(s, f"CON|1|001{'|' * 9}A||{LONG_AGO}")
@@ -42,6 +44,7 @@ async def end_opt_out_of_ehr(s: Scene) -> None:
     await _decide(s, "done", "file_opt_in")
     await s.desk(f"patient object {s.number} --withdraw")
     s.person.protected_at = s.person.opted_out_at = ""
+    s.person.agreed_at.add(s.at)
     await send(form)
     # A restore would replay the messages, and the desk would have to decide again.
     await s.back_up()

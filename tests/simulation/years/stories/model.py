@@ -181,6 +181,8 @@ class Person:
     frozen_at: str = ""
     protected_at: str = ""
     opted_out_at: str = ""
+    agreed_at: set[str] = field(default_factory=set)
+    """The hospitals at which an opt-out has ended. A file's refusal may be older than that."""
     paused_at: str = ""
     """The hospital whose desk has yet to read a form that may be an opt-out."""
     stays: dict[str, str] = field(default_factory=dict)

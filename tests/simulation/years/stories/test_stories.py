@@ -257,6 +257,9 @@ EXACT_STORIES = {
         15 --steps admit:annie:north:1 admit:annie:south:1 end_opt_out_of_ehr:annie:north:4
         end_opt_out_of_ehr:annie:south:10
     """,
+    "a file's refusal on the day of an agreement counts once the desk has confirmed it": """
+        16000015 --steps admit:annie:north:342 end_opt_out_of_ehr:annie:north:181 end_opt_out_of_ehr:annie:north:51
+    """,
     "a former hospital takes back a death that a search has read": """
         11800003 --steps admit:annie:north:679 import_genetic_result:annie:north:265 get_key:annie:north:32
         change_hospital:annie:south:100 die:annie:north:676 cancel_death:annie:north:139 exclude_record:annie:north:188
