@@ -28,7 +28,7 @@ def test_an_officer_judges_an_emergency_and_lists_who_read_a_patients_records(ne
     with staff_pages(network, "north") as officer:
         officer.press("[data-task=emergency] a")
         officer.see("[data-case]", SAID)
-        assert "1 laboratory result" in officer.see("[data-case] summary", "They read")
+        assert officer.see("[data-case] summary", "They read") == "They read 1 laboratory result"
         check(officer)
         officer.press("[data-case] a")
         officer.see("td", "in an emergency")
@@ -125,7 +125,7 @@ def propose(network: RunningNetwork) -> str:
 
 
 def read_in_an_emergency(network: RunningNetwork) -> str:
-    """Let a physician at south read a record of a patient at north; return the patient's DID."""
+    """Let a physician at south read a record of a patient at north, who then reads another; return her DID."""
     result = network.folder.parent / "glucose.json"
     result.write_text('{"resourceType": "Observation", "status": "final", "code": {"text": "Glucose"}}')
     network.ask("key", "new", "mia", "--no-passphrase")
@@ -140,6 +140,9 @@ def read_in_an_emergency(network: RunningNetwork) -> str:
     network.ask(
         "record", "get", record, "--case", case, "--as", "tom", "--out", str(result) + ".read", "--node", "south"
     )
+    result.write_text('{"resourceType": "Observation", "status": "final", "code": {"text": "Sodium"}}')
+    other = network.ask("record", "add", str(result), *adding, "--node", "north")["record"]
+    network.ask("record", "get", other, "--as", "mia", "--out", str(result) + ".own", "--node", "north")
     return patient
 
 

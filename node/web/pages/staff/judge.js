@@ -48,7 +48,7 @@ async function dueCard(here, each) {
       throw error;
     }),
   ]);
-  const readings = lines?.filter((line) => line.action === 'read' && [each.case, each.twin].includes(line.case) && hasRead(line));
+  const readings = lines?.filter((line) => line.action === 'read' && line.case && [each.case, each.twin].includes(line.case) && hasRead(line));
   return h('article', { class: 'card alarm stack', 'data-case': each.case },
     h('p', { class: 'kind' }, icon('alert'), reviewer ? words('judge.foundBy', { hospital: names.hospital(reviewer), day: day(each.reviewed) })
       : words(each.overdue ? 'judge.overdue' : 'judge.due', { day: day(each.review_by) })),
