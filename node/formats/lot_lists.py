@@ -28,7 +28,7 @@ _BETWEEN_LOTS = re.compile(r"[,;|\r\n]")
 _DASHES = dict.fromkeys(map(ord, "\u2010\u2011\u2012\u2013\u2212"), "-")
 _EXPIRY = re.compile(r"[0-9]{1,2}[./-]20[0-9]{2}")
 _SPREADSHEET_ERROR = re.compile(r"#\S+[!?]|#N/?[AV]|#{2,}|Err:[0-9]+")
-_RANGE = re.compile(r"([A-Za-z]+|[0-9A-Za-z]{3})[0-9A-Za-z]*[0-9][A-Za-z]?(?:[-/]|\.{2,3})\1[0-9A-Za-z]+")
+_RANGE = re.compile(r"([A-Za-z]+|[0-9A-Za-z]{3})[0-9A-Za-z]*[0-9][A-Za-z]?(?:[-/+&]|\.{2,3})\1[0-9A-Za-z]+")
 """Two lots that begin alike, such as ``A17-A19`` or ``230415/230416``."""
 _RANGE_CHARS_MAX = 64
 """Longer than two lots. The pattern's time grows with the square of a text's length."""
@@ -61,7 +61,7 @@ def read_typed_lots(text: str) -> list[str]:
     """Read lots that somebody has typed one by one.
 
     Only this way can name a lot that looks like a range. Here and in a pasted list, a word that stands alone may look
-    like a month or a placeholder. The node judges the last.
+    like a month or a placeholder. The node judges ranges and placeholders.
     """
     return [*_lots_in(text.translate(_DASHES), is_cell=False, refuses_ranges=False)]
 
@@ -69,6 +69,11 @@ def read_typed_lots(text: str) -> list[str]:
 def is_placeholder(word: str) -> bool:
     """Tell whether a word, such as ``ALL``, ``N/A`` or ``*``, stands where a lot would, and names none."""
     return word.lower().strip("*") in _NO_LOT or not any(map(str.isalnum, word))
+
+
+def may_name_several(word: str) -> bool:
+    """Tell whether a word is like ``A17-A19``, ``K7/K8`` or ``K*``. As one lot, it would match none of those."""
+    return "*" in word or _may_be_range(word)
 
 
 def means_all_lots(text: str) -> bool:

@@ -19,6 +19,7 @@ from node.formats.lot_lists import (
     LotList,
     LotListError,
     is_placeholder,
+    may_name_several,
     means_all_lots,
     read_lot_file,
     read_pasted_lots,
@@ -160,14 +161,14 @@ def _read_serials(typed: list[str]) -> list[str]:
 
 
 def _read_lots(notice: PublishedRecall, gtin: str, known_lots: Iterable[str]) -> LotList:
-    """A word such as ``NA`` is a lot if this hospital has packs with it."""
+    """A word such as ``NA`` or ``A17-A19`` is a lot if this hospital has packs with it."""
     known = {normalise_lot(lot) for lot in known_lots if not means_all_lots(lot)} - {""}
     try:
         pasted = read_pasted_lots(notice.pasted, gtin)
-        for lot in filter(is_placeholder, (*notice.lots, *pasted.lots)):
-            if normalise_lot(lot) not in known:
-                raise LotListError("lots.not_a_lot", lot)
         saved = read_lot_file(notice.file, gtin)
+        for lot in (*notice.lots, *pasted.lots, *saved.lots):
+            if (is_placeholder(lot) or may_name_several(lot)) and normalise_lot(lot) not in known:
+                raise LotListError("lots.not_a_lot", lot)
     except LotListError as error:
         detail = REFUSALS[error.code].words + f": {error.value!r}" * bool(error.value)
         raise SupplyChainError(error.code, detail, error.value) from None

@@ -107,6 +107,24 @@ def test_typed_lots_are_separated_as_in_a_file(network, lots):
     assert [each["packs"] for each in counted["lots"]] == [1, 1]
 
 
+def test_a_word_that_may_name_several_lots_is_one_lot_only_if_the_hospital_has_given_it_out(network):
+    for serial, lot in enumerate(("K7", "K8", "A17-A19")):
+        product(network, f"dispense --gtin {GTIN} --lot {lot} --serial {serial} --patient {DID} --unverified")
+    recall = f"recall --local --gtin {GTIN} --reference D-17 --dry-run --lot"
+
+    for lots in ("K7/K8", "K6-K9", "K7+K8", "K*"):
+        assert product(network, f"{recall} {lots}", 1)["code"] == "lots.not_a_lot"
+    assert [product(network, f"{recall} {lot}")["packs"] for lot in ("A17-A19", "K7*")] == [1, 1]
+
+
+def test_a_lot_that_looks_like_a_range_is_recalled_without_its_punctuation_before_any_pack_is_given_out(network):
+    product(network, f"recall --local --gtin {GTIN} --reference D-17 --lot B1B2 --yes")
+
+    refused = product(network, f"dispense --gtin {GTIN} --lot B1-B2 --serial 1 --patient {DID} --unverified", 4)
+
+    assert refused["code"] == "product.recalled"
+
+
 def test_typed_serial_numbers_are_separated_too_and_a_placeholder_is_none(network):
     for serial in ("7", "8", "9"):
         product(network, f"dispense {TO_PIA} --serial {serial}")
