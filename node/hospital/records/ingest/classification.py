@@ -100,7 +100,7 @@ def with_doubts(
     if GENETICS in topics:
         categories = sort_strictest_first((*categories, GENETICS))
     doubts = [code for code, label in meant.items() if not label]
-    # No other hospital gets a message. Its files become records of their own.
+    # No other hospital gets a message. Its files become records of their own, whose doubts it shares.
     is_message = isinstance(data := (resource or {}).get("data"), bytes) and starts_like_hl7v2(data)
     # Whoever rules out a topic has looked at the record.
     if not (is_message or metadata.not_about):

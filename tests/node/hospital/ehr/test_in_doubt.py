@@ -1,5 +1,7 @@
 """North cannot tell whether it may share something of Ada's. South has admitted her, and reads by the treatment."""
 
+from base64 import b64encode
+
 import pytest
 from msgspec.structs import replace
 
@@ -331,6 +333,50 @@ async def test_a_scan_is_withheld_while_she_hides_a_topic_until_somebody_has_che
     await convert_stored(north)
 
     assert (await readable(south, scan), await north.tasks()) == ([True], [])
+
+
+async def add_message_with_a_scan(north, ada, *segments):
+    scan = f"OBX|2|ED|SC^Outside letter||^image^png^Base64^{b64encode(PICTURE).decode()}||||||F"
+    about = RecordMetadata(patient=ada.key, categories=())
+    content = "\r".join((*segments, scan)).encode()
+    item = IngestItem(content=content, resource=None, facts=NO_IDENTITY_KEYS, about=about, is_unclassified=True)
+    await IngestService(north.node.ingest_components).ingest([IngestEntry(item, IMPORT, converts=True)])
+    message = next(iter_chart_versions(north.region.chain.kept.state, ada.key))
+    await convert_stored(north)
+    return message
+
+
+LETTER = (
+    "MSH|^~\\&|DOC|NORTH|||20260105080000||MDM^T02|1|P|2.5.1",
+    "PID|1||101",
+    "TXA|1|SC^Outside letter|IM|20260105||||||||D1|||||AU",
+)
+REPORT = (
+    "MSH|^~\\&|LAB|NORTH|||20260105080000||ORU^R01|1|P|2.5.1",
+    "PID|1||101",
+    "OBR|1||R1|K^Potassium|||20260105||||||||||||||||||F",
+    "OBX|1|NM|K^Potassium||4.1|mmol/L|||||F",
+)
+
+
+@pytest.mark.parametrize("segments", [LETTER, REPORT], ids=["letter", "report"])
+@in_region
+async def test_a_scan_withholds_the_message_that_carries_it_until_somebody_has_checked_it(north, south, segments):
+    ada = await admit(north, south)
+    message = await add_message_with_a_scan(north, ada, *segments)
+    assert await readable(north, message) == [True]
+
+    await north.keep_private(ada)
+
+    assert await readable(north, message) == [False]
+    assert await types_in_doubt(north, ada) == [["DocumentReference"]]
+    assert ("Potassium" in await north.see("101", "Observation")) == (segments is REPORT)
+    assert await north.see("101") == ["Penicillin"]
+    ((scan,),) = [each["records"] for each in await north.tasks()]
+
+    await IngestService(north.node.ingest_components).reclassify(IdKind.RECORD.parse(scan), (), ("HIV",), "Ruth Meier")
+
+    assert (await readable(north, message), await north.tasks()) == ([True], [])
 
 
 @pytest.mark.parametrize(("reader", "is_readable"), [("south", False), ("east", True)])
