@@ -42,7 +42,8 @@ _QUESTIONS = {
     "flag": "The EHR restricts this patient with a flag that CareTrace does not know. --done keeps her protected. "
     "--end allows sharing, until the EHR sends the flag again.",
     "scan": "The patient hides a topic. Whoever may not see it does not get these unreadable files either, even "
-    "with a consent or in your own hospital. Have each checked. If one is not about her topic: "
+    "with a consent or in your own hospital. Have each checked for every sensitive topic, and first add the labels "
+    "that it needs. Then any topic that it lacks releases it, whatever she hides: "
     "caretrace record amend RECORD --not-about CODE",
     "unknown_choice": "CareTrace does not know what this consent form means. Read it in the EHR: --done stores an "
     "opt-out, and --end allows sharing.",
