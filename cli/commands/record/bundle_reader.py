@@ -88,6 +88,7 @@ from node.formats.fhir.patient_matching import (
 )
 from node.formats.hl7v2.charsets import Hl7File, split_file
 from node.formats.xml_tree import declared_encoding
+lazy from node.formats.hl7v2.events import parse_hl7_event
 lazy from node.formats.hl7v2.parser import parse_messages, translate_parser_errors
 
 # --- Reading files ----------------------------------------------------------------------------------------------------
@@ -253,6 +254,12 @@ def _hl7_messages(path: Path, content: bytes) -> list[RawResource | None]:
     file = Hl7File.of(content)
     if file.fault:
         raise EncodingError(file.fault)
+    patients = [RawResource("Patient", each.encode()) for each in sorted(_patients_in_messages(path, file))]
+    return [*patients, *(RawResource(_HL7_MESSAGE, each) for each in split_file(file))]
+
+
+def _patients_in_messages(path: Path, file: Hl7File) -> set[str]:
+    """Return the distinct patients of the PID segments, as JSON."""
     try:
         with translate_parser_errors():
             people = [each.patients() for each in parse_messages(file)]
@@ -262,9 +269,7 @@ def _hl7_messages(path: Path, content: bytes) -> list[RawResource | None]:
         raise BundleError(f"{path} has a message without a PID segment, so its patient is unknown")
     # The node reads all else from the messages, with their times.
     names = ("resourceType", "identifier", "name", "birthDate")
-    distinct = {json.dumps({name: each[name] for name in names}) for some in people for each in some}
-    patients = [RawResource("Patient", each.encode()) for each in sorted(distinct)]
-    return [*patients, *(RawResource(_HL7_MESSAGE, each) for each in split_file(file))]
+    return {json.dumps({name: each[name] for name in names}) for some in people for each in some}
 
 
 def _markup(path: Path, content: bytes) -> tuple[list[RawResource | None], Any]:
@@ -502,6 +507,11 @@ def read_patient_bundle(path: Path, encoding: str = "") -> PatientBundle:
     read = _read_entries(path, encoding)
     records = [each for each in read.entries if each.kind not in PEOPLE_AND_PLACES]
     people, names = _patient_of_file(path, read.entries, records)
+    # The first Patient gives the name. Of messages with equal times, the last counts.
+    newest = max((each.content for each in reversed(records) if each.kind == _HL7_MESSAGE), key=_time_s, default=b"")
+    if newest:
+        current = _patients_in_messages(path, Hl7File.of(newest))
+        people.sort(key=lambda each: json.dumps(each) not in current)
     person = people[0] if people else {}
     records = _with_parts(path, _without_dangling_provenance(records, read))
     displays = _authors(read.entries) | _medicines(records)
@@ -531,8 +541,17 @@ def read_patient_bundle(path: Path, encoding: str = "") -> PatientBundle:
         ),
         traits=tuple(map(strip_patient_to_demographics, people)),
         merges=tuple(merged_pairs(people)),
-        message=next((_pid_segments(each.content) for each in records if each.kind == _HL7_MESSAGE), ""),
+        message=_pid_segments(newest) if newest else "",
     )
+
+
+def _time_s(message: bytes) -> int:
+    """Return the time of a message's event, or else of its sending. A damaged message counts as the oldest."""
+    try:
+        notice = parse_hl7_event(message)
+    except ValueError:
+        return 0
+    return notice.event_s or notice.sent_s
 
 
 def _pid_segments(message: bytes) -> str:

@@ -10,7 +10,9 @@ from caretrace.keys.did import encode_did
 from cli.commands.record.bundle_reader import BundleError, read_patient_bundle
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.ehr.files import FileEntrance
+from node.hospital.records.store.derivation_table import iter_chart_versions
 from node.settings.config import GatewaySettings, ServiceClientSettings
+from tests.support.clinical_files import oru
 from tests.support.entrances import (
     ALIVE,
     DEAD,
@@ -333,6 +335,52 @@ async def test_an_imported_result_does_not_replace_the_name_of_a_later_message(n
         await way.send_file("import", "101", "\r".join(result))
 
         assert person(north, "101").family == "Berg"
+
+
+def results_of(*people):
+    """One result for each name and birth date, all under the MRN 101."""
+    return b"\r".join(
+        oru((f"K{place}", 4.1, "F"), person=f"101^^^NORTH^MR||{each}") for place, each in enumerate(people)
+    )
+
+
+@pytest.mark.parametrize("has_name", [True, False])
+@in_region
+async def test_an_import_is_refused_if_one_message_has_another_person_under_the_mrn(north, has_name):
+    (path := north.region.folder / "results.hl7").write_bytes(results_of("Berg^Ada||19600102", "Stone^Max||19400101"))
+    async with entrances_of(north, is_live=False) as way:
+        await register(north, "101")
+        if not has_name:
+            await way.type("patient", "forget", "--patient", way.did("101"), "--yes")
+        command = ("record", "import", str(path), "--patient", way.did("101"))
+
+        for more in ((), ("--dry-run",)):
+            error = (await way.type(*command, *more, exit_code=1))["error"]
+            assert (error["code"], "several people" in error["message"]) == ("patient.unconfirmed", True)
+        assert not [*iter_chart_versions(north.node.context.state, north.chart("101"))]
+
+        await way.type(*command, "--confirm", "101")
+
+
+@in_region
+async def test_an_imports_messages_may_have_a_placeholder_and_a_new_family_name(north):
+    async with entrances_of(north) as way:
+        await register(north, "101")
+        results = results_of("Berg^Babygirl||19600102", "Berg^Ada||19600102", "Lind^Ada Marie||19600102")
+
+        assert await way.send_file("import", "101", results.decode()) is not None
+
+
+@pytest.mark.parametrize("order", [1, -1])
+@in_region
+async def test_the_newest_message_of_an_imported_file_gives_the_name(north, order):
+    async with entrances_of(north, is_live=False) as way:
+        await register(north, "101")
+        messages = [way.message("101", Said(), way.days_before(30)), way.message("101", MARRIED, way.days_before(20))]
+
+        await way.send_file("import", "101", "\r".join(messages[::order]))
+
+        assert (person(north, "101").family, person(north, "101").former) == ("Holm", ("Berg",))
 
 
 @in_region
