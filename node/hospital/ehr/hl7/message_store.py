@@ -18,10 +18,14 @@ If the patient has no chart and cannot get one yet, or her identity is in doubt,
 inbox. A message that calls a result another patient's is converted before it leaves: until then, only the inbox
 withholds that result.
 
+A merge moves no record, so a message may correct a result or stop a medicine that is in another chart. That chart gets
+the message's retractions.
+
 Example: only ORU is stored, and the EHR has no FHIR server. A result is ``stored``, and its resend is ``repeated``. A
 prescription in an RDE is ``discarded``, so the chart's medicines have a gap until it is sent again and stored.
 """
 
+import dataclasses
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import islice, takewhile
@@ -32,6 +36,7 @@ from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
 from node.formats.conversion.dispositions import is_disposition
 from node.formats.conversion.facts import EMBEDDED_CDA, ClinicalFactStatus, Conversion
 from node.formats.conversion.originals import ParsedOriginal, assign_fact_ids, convert_cda_or_hl7v2, parse_original
+from node.formats.conversion.same_fact import ALLERGY
 from node.formats.conversion.settings import ConversionSettings
 from node.formats.fhir.elements import FhirError
 from node.formats.hl7v2.content import clinical_segments, possible_types, reports_wrong_patient
@@ -61,7 +66,7 @@ from node.hospital.member.unknown_codes import UnknownCodeCounts
 from node.hospital.people import mpi
 from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.derivation.converter import RecordConverter
-from node.hospital.records.derivation.first_reports import TOGETHER_MAX
+from node.hospital.records.derivation.first_reports import TOGETHER_MAX, takes_nothing_back
 from node.hospital.records.derivation.plan import UNREADABLE, fact_id_scope
 from node.hospital.records.derivation.planning.repeated_messages import reverses_last_word
 from node.hospital.records.derivation.retractor import FactRetractor
@@ -211,6 +216,8 @@ class Hl7MessageStore:
             if notice.kind == "ADT" and (chart := await self._index.chart_of(*mrns)):
                 await in_thread(self._repeats.reset, chart)
             raise (StayNotStoredError(error.code, str(error)) if is_only_stay else error) from None
+        if notice.kind != "ADT" and not all(map(takes_nothing_back, clinical.conversions)):
+            await self._retract_in_merged_charts(clinical, mrns)
         digest = self._data_keys.digest(clinical.name)
         if outcome == "withheld" and await self._may_open_later(mrns):
             await in_thread(self._discarded.add, mrns, digest, clinical.types)
@@ -402,6 +409,17 @@ class Hl7MessageStore:
             for conversion in clinical.conversions:
                 await FactRetractor(self._components).retract(chart, conversion)
 
+    async def _retract_in_merged_charts(self, clinical: ClinicalMessage, mrns: set[str]) -> None:
+        """Spare the allergies: they have no order number, so after a wrong merge a stranger's would be changed."""
+        chart = await self._index.chart_of(*mrns)
+        if chart is None or await self._is_gone(chart, [*mrns]):
+            return
+        for other in (await in_thread(self._index.person_of, chart)).merged:
+            if not await self._is_gone(other, await in_thread(self._index.store.mrns_of, other)):
+                await self._retract(
+                    clinical._replace(conversions=[*map(_without_allergies, clinical.conversions)]), other
+                )
+
     def _is_repeat(self, chart: bytes, stated: AdtStatements) -> bool:
         return self._repeats.is_repeat(chart, stated, IngestRecordLookup(self._components.fact_store, chart).current)
 
@@ -505,6 +523,11 @@ class Hl7MessageStore:
             if place and made.answer == "different":
                 self._stored_early.put(clinical.content, clinical)
         return results[0]
+
+
+def _without_allergies(conversion: Conversion) -> Conversion:
+    facts = [fact for fact in conversion.facts if all(each.type != ALLERGY for each in (fact, *fact.quotes))]
+    return dataclasses.replace(conversion, facts=facts)
 
 
 def _as_entry(clinical: ClinicalMessage, chart: bytes) -> IngestEntry:

@@ -37,7 +37,7 @@ def is_first_report(components: IngestComponents, chart: IngestRecordLookup, ver
     if document is None or (parsed := _parse_small_message(components, version)) is None:
         return False
     scope = fact_id_scope(chart.patient, document.newest.address.system)
-    return all(_takes_nothing_back(each) and _is_unknown(chart, each, scope) for each in parsed.conversions)
+    return all(takes_nothing_back(each) and _is_unknown(chart, each, scope) for each in parsed.conversions)
 
 
 def _parse_small_message(components: IngestComponents, version: bytes) -> ParsedOriginal | None:
@@ -56,7 +56,8 @@ def _parse_small_message(components: IngestComponents, version: bytes) -> Parsed
     return None
 
 
-def _takes_nothing_back(message: Conversion) -> bool:
+def takes_nothing_back(message: Conversion) -> bool:
+    """Tell whether a message has only results, and calls none of them corrected, cancelled or withdrawn."""
     if not message.lab_orders or message.lists or message.status_changes:
         return False
     return not any(order.cancellation for order in message.lab_orders) and all(

@@ -231,3 +231,35 @@ async def test_a_hospital_that_may_add_no_more_records_still_retracts_its_own(tm
             "3.1 unknown outdated",
             "stopped",
         ]
+
+
+@pytest.mark.slow
+async def test_what_is_taken_back_under_the_surviving_mrn_also_changes_the_merged_chart(tmp_path):
+    survivor = "9124||Holm^Ida||19800101"
+    afterwards = partial(late, person=survivor)
+    async with converting_town(tmp_path, **FEED) as town, town.reading_at_north():
+        town.town.vote_for_treatments()
+        await send(town, [*BEFORE[:3], afterwards("ADT^A01", "PV1|1|I"), afterwards("ADT^A40", "MRG|9123")])
+        await town.town.settle()
+        retired = await town.north.ehr.index.chart_of(MRN)
+        changed = (("K", 6.8, "W"), ("Na", 120, "D"), ("Ca", 2.3, "C"), ("Mg", 0.9, "F"))
+
+        await send(
+            town,
+            [oru(*changed, hour=14, person=survivor), afterwards("RDE^O11", "AL1|1|DA|^Latex|SV", "ORC|DC|1")],
+        )
+
+        resources, _ = await read_chart(town, retired)
+        shown = sorted(pair for each in resources for pair in describe([each]).items() if pair[1] is not None)
+        assert shown == [
+            ("Ca", "2.3 corrected"),
+            ("Ca", "3.1 unknown outdated"),
+            ("Cl", "99 preliminary"),
+            ("Kiwi", ""),
+            ("Latex", ""),
+            ("Latex", ""),
+            ("Mg", "0.9 final"),
+            ("Mg", "0.9 final"),
+            ("Ramipril", "active"),
+            ("Warfarin", "stopped"),
+        ]
