@@ -155,7 +155,7 @@ async function recordsOf(here, patient, isFromEhr) {
     heading(),
     statusLine(
       isInOutage && await outageNotice(here, true),
-      others && otherFiles(here, others, cases),
+      others && [otherFiles(here, others, cases), ordinaryCharts(here, others)],
       gaps,
       mayOpenMore && h('p', { class: 'no-print' }, words('patient.emergencyMayOpen'), ' ', h('a', { href: glass }, words('patient.breakGlass'))),
       failures,
@@ -204,6 +204,7 @@ async function explainRefusal(me, patient, place) {
 /**
  * The person's other charts that an emergency does not open, and the hospitals that cannot tell. The function that is
  * returned calls its listener with them, and again until these hospitals answer, while `place` is on the page.
+ * The page lacks the `linked` ones. It has the `ordinary` ones by a treatment or a consent, so without what she hides.
  */
 function linkedCharts({ me, names }, emergency, file, cases, place, isInOutage) {
   const listeners = [];
@@ -213,7 +214,9 @@ function linkedCharts({ me, names }, emergency, file, cases, place, isInOutage) 
     // Their own hospital may tell no name.
     if (names.hasPatient(file.patient)) for (const { patient } of linked) names.matched.set(patient, names.patient(file.patient));
     const before = JSON.stringify(known);
-    known = { linked: linked.filter((each) => !isIncluded(file.overview, each, cases, isInOutage)), unanswered };
+    const included = linked.filter((each) => isIncluded(file.overview, each, cases, isInOutage));
+    const ordinary = included.filter((each) => !hasEmergencyIn(each.patient, cases) && !each.opted_out);
+    known = { linked: linked.filter((each) => !included.includes(each)), ordinary, unanswered };
     if (JSON.stringify(known) !== before) for (const listener of listeners) listener(known);
     if (unanswered.length) setTimeout(() => place.isConnected && ask(), NAME_AGAIN_MS);
   }
@@ -224,11 +227,13 @@ function linkedCharts({ me, names }, emergency, file, cases, place, isInOutage) 
   };
 }
 
-/** Whether an overview has all that an emergency could open of a linked chart. A treatment opens no protected one, and none in an outage. */
-function isIncluded({ charts = [], incomplete = [] }, { patient, member }, cases, isInOutage) {
+const hasEmergencyIn = (chart, cases) => cases.some((each) => each.patient === chart && each.permits);
+
+/** Whether an overview has a linked chart's allergies and medicines. A treatment opens no protected chart, and none in an outage. */
+function isIncluded({ charts = [], incomplete = [], scope }, { patient, member }, cases, isInOutage) {
   const isWithheld = isInOutage || incomplete.some((gap) => gap.cause === 'not_released' && gap.member === member);
-  const hasEmergency = cases.some((each) => each.patient === patient && each.permits);
-  return charts.includes(patient) && (hasEmergency || !isWithheld);
+  const isShared = !scope || ['allergy', 'medication'].every((kind) => scope.includes(kind));
+  return charts.includes(patient) && (hasEmergencyIn(patient, cases) || (isShared && !isWithheld));
 }
 
 /** Says which hospitals did not tell the name, and puts it into `title` once they do. */
@@ -295,7 +300,7 @@ function otherFiles(here, others, cases) {
   const place = h('div', { class: 'tight', id: 'other-files', 'data-headline': words('gap.short.otherChart'), 'data-warns': true, hidden: true });
   function fileLine({ patient, member, opted_out: hasOptedOut }) {
     if (hasOptedOut) return h('p', {}, words('patient.otherFileOptedOut', { hospital: names.hospital(member) }));
-    const [page, label] = cases.some((each) => each.patient === patient && each.permits) ? ['patient', 'patient.show'] : ['glass', 'patient.breakGlass'];
+    const [page, label] = hasEmergencyIn(patient, cases) ? ['patient', 'patient.show'] : ['glass', 'patient.breakGlass'];
     return h('p', {}, words('patient.otherFile', { hospital: names.hospital(member) }), ' ',
       h('a', { class: 'no-print', href: `#${page}/${encodeURIComponent(patient)}` }, words(label)));
   }
@@ -305,6 +310,21 @@ function otherFiles(here, others, cases) {
       ...contactLines(here, linked.filter((each) => each.opted_out).map(({ member }) => member)));
     place.toggleAttribute('data-unfolds', linked.length > 0);
     place.hidden = !place.childElementCount;
+  });
+  return place;
+}
+
+/** Offers an emergency for each chart that is read without one. It does so for every patient, so that it tells of no exclusion. */
+function ordinaryCharts({ names }, others) {
+  const place = h('div', { class: 'tight', id: 'ordinary-charts', hidden: true });
+  function chartLine({ patient, member }) {
+    const hospital = names.hospital(member);
+    return h('p', { 'data-headline': words('headline.ordinaryChart', { hospital }), 'data-unfolds': true }, words('patient.ordinaryChart', { hospital }), ' ',
+      h('a', { class: 'no-print', href: `#glass/${encodeURIComponent(patient)}` }, words('patient.breakGlass')));
+  }
+  others(({ ordinary }) => {
+    place.replaceChildren(...ordinary.map(chartLine));
+    place.hidden = !ordinary.length;
   });
   return place;
 }

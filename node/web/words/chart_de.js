@@ -509,6 +509,7 @@ export default {
   'headline.outage': 'Zu wenige Krankenhäuser sind verbunden',
   'headline.outageOver': 'Die Krankenhäuser sind wieder verbunden',
   'headline.noGenetics': 'Genetische Einträge bleiben geschlossen',
+  'headline.ordinaryChart': 'Der Notfall gilt nicht für die Akte bei {hospital}',
   'headline.scope': 'Die Einwilligung gilt nur für manche Einträge',
   'banner.emergency': 'Notfallzugriff bis {time}',
   'banner.breakGlass': 'Notfall: ohne Einwilligung öffnen',

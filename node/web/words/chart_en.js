@@ -509,6 +509,7 @@ export default {
   'headline.outage': 'Too few hospitals are connected',
   'headline.outageOver': 'The hospitals are connected again',
   'headline.noGenetics': 'Genetic records stay closed',
+  'headline.ordinaryChart': 'The emergency does not cover the chart at {hospital}',
   'headline.scope': 'The consent covers only some records',
   'banner.emergency': 'Emergency access until {time}',
   'banner.breakGlass': 'Emergency: open without consent',

@@ -815,6 +815,26 @@ test('an emergency is offered for the linked chart that its hospital does not re
   assert.doesNotMatch(opened.textContent, /another chart at North/);
 });
 
+for (const [why, overview, emergencies, expected] of [
+  ['a treatment, which opens nothing hidden', {}, [PIA], /If the patient has hidden or not shared records at North Hospital/],
+  ['a consent for results only', { scope: ['laboratory'] }, [PIA], /another chart at North Hospital. Allergies may be noted/],
+  ['an emergency of its own', {}, [PIA, 'did:key:north'], null],
+]) {
+  test(`a second emergency is ${expected ? '' : 'not '}offered for a linked chart that is read by ${why}`, async () => {
+    const answers = {
+      '/v1/cases': { cases: emergencies.map((patient) => ({ case: 'b-1', patient, permits: true, until: LINE.time })) },
+      '/v1/records': { kinds: [], charts: [PIA, 'did:key:north'], ...overview },
+      '/v1/cases/b-1/linked': { linked: [{ patient: 'did:key:north', member: 'north' }], unanswered: ['west'] },
+    };
+    const opened = await page('patient', answers, { me: { kind: 'staff', did: BEN, member: 'south', isByLogin: true }, argument: PIA });
+    while (!opened.all('#status summary')[0].textContent.includes('Another chart')) await new Promise(setImmediate);
+
+    const offers = opened.all('a').map((link) => decodeURIComponent(link.getAttribute('href'))).filter((href) => href.startsWith('#glass'));
+    assert.deepEqual(offers, expected ? ['#glass/did:key:north'] : []);
+    if (expected) assert.match(opened.textContent, expected);
+  });
+}
+
 test('nested provisions are said as the ledger decides them', async () => {
   const permit = { ...NONE, effect: 'permit' };
   const grant = (provision) => said({ effect: 'permit', ...provision }, 'consent');
