@@ -773,6 +773,12 @@ test('a patient sees who has looked at the list of their records, also before pr
   assert.match(drawing.wording, /cannot prove that nothing is missing.*Dr Ben Osei.*Saw the list of your records/);
 });
 
+test('the records that somebody opens again in one minute are one line', async () => {
+  const repeats = ['r-1', 'r-2', 'r-3'].map((record) => ({ ...LINE, origin: 'repeat', record, line: `line of ${record}`, seal: null, time: '2026-05-01T10:02:00Z' }));
+  const drawing = await page('seen', { ...own, '/v1/status': status, ...listing(...repeats, LINE) });
+  assert.deepEqual(drawing.all('article')[0].textContent.match(/Opened a record again[^×]*×/g), ['Opened a record again, 3 ×']);
+});
+
 test('a patient sees who keeps copies, and can take back those that are not taken back yet', async () => {
   const copy = { record: 'r-1', category: 'laboratory', custodian: 'north', holders: ['north', 'west'], taken_back: [], erasure: null };
   const copies = (records, version = 3, more = {}) =>

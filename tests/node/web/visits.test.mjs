@@ -42,6 +42,16 @@ test('a record that is opened again in an emergency does not join the reads of a
   assert.deepEqual(visitsOf(lines, PIA).map((visit) => [isEmergencyRead(visit), visit.lines.length]), [[true, 2], [false, 2]]);
 });
 
+test('a record that is opened again belongs to the last read before it, if a consent has the purpose of an emergency', () => {
+  const first = (hour, more) => read('did:ito', at(1, hour), { purpose: 'ETREAT', ...more });
+  const again = (hour) => first(hour, { origin: 'repeat', state: undefined });
+  const reported = first(15, { origin: undefined, emergency: true, claimed_time: at(1, 11) });
+  const lines = [reported, again(14), first(13), again(12), again(10), first(9)];
+
+  const hours = visitsOf(lines, PIA).map((visit) => [isEmergencyRead(visit), visit.lines.map(({ time }) => new Date(time).getHours())]);
+  assert.deepEqual(hours, [[true, [15, 12]], [false, [14, 13, 10, 9]]]);
+});
+
 test('a name is found in any order, letter case and with or without accents', () => {
   assert.deepEqual(['muller jorg', ' MÜLLER, J', 'weiss', '', 'miller'].map((typed) => hasTyped('Dr Jörg Müller-Weiß', typed)), [true, true, true, true, false]);
 });

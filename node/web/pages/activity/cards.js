@@ -188,11 +188,13 @@ export function teamRow(here, { member, people }, isUnfolded) {
 
 /**
  * A row for each line of a hospital's own log, and one for the lines of each block. An outage's reads keep their own times.
+ * The records that are opened again in one minute share a row.
  * @param {any} here
  * @param {Line[]} lines
  */
 export function timeRows(here, lines) {
-  const groups = together(lines, (/** @type {Line} */ each) => each.line ?? `${each.height} ${each.claimed_time} ${basisOf(here, each) ?? each.emergency}`);
+  const groups = together(lines, (/** @type {Line} */ each) => (each.origin === 'repeat' ? `again ${each.seal}` : each.line)
+    ?? `${each.height} ${each.claimed_time} ${basisOf(here, each) ?? each.emergency}`);
   // One ground for all is said once, above the rows.
   const hasOneBasis = new Set(lines.map((line) => basisOf(here, line))).size === 1;
   return rows(groups, (/** @type {Line[]} */ same) =>

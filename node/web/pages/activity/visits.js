@@ -132,13 +132,18 @@ export function visitsOf(lines, patient) {
 
 /**
  * A hospital's log names no emergency when a record is opened again, and a consent may have an emergency's purpose too.
+ * So a repeat belongs to the last read before it. The ledger has an outage's reads only later than their `claimed_time`.
  * @param {Line[]} lines
  * @returns {Line[]}
  */
 function withEmergencyRepeats(lines) {
   const keyOf = (/** @type {Line} */ { actor, record, purpose }) => `${actor} ${record} ${purpose}`;
-  const inEmergency = new Set(lines.filter(({ emergency }) => emergency).map(keyOf));
-  return lines.map((line) => (line.origin === 'repeat' && inEmergency.has(keyOf(line)) ? { ...line, emergency: true } : line));
+  // A line of a proof has no `origin`.
+  const reads = lines.filter(({ origin = 'ledger', action, state }) => origin === 'ledger' && action === 'read' && state !== 'denied')
+    .map((line) => ({ key: keyOf(line), time: line.claimed_time ?? line.time, emergency: line.emergency })).sort(newestFirst);
+  const readsOf = new Map(groupsOf(reads, ({ key }) => key).map((same) => [same[0].key, same]));
+  const isInEmergency = (/** @type {Line} */ repeat) => readsOf.get(keyOf(repeat))?.find(({ time }) => time <= repeat.time)?.emergency;
+  return lines.map((line) => (line.origin === 'repeat' && isInEmergency(line) ? { ...line, emergency: true } : line));
 }
 
 /**
