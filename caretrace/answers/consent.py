@@ -264,23 +264,29 @@ class LabelKeeper(Struct, kw_only=True):
 
 
 class SensitiveRecord(Struct, kw_only=True):
-    """A record, and the ``topics`` whose exclusion would cover it: labels, and the category ``genetics``."""
+    """A record, and the ``topics`` whose exclusion would cover it: labels, and the category ``genetics``.
+
+    ``category`` is the first of its ``categories``.
+    """
 
     record: Id
     custodian: str
     category: str
     topics: list[str]
+    categories: Omittable[list[str]] = UNSET
 
 
 class SensitiveRecords(Struct, kw_only=True):
     """A patient's sensitive records, except those that await a clinician's release.
 
-    No rule matches the labels of the members in ``not_covered``.
+    No rule matches the labels of the members in ``not_covered``. While she hides a topic, ``unchecked`` has this
+    member's scans and records with unknown codes. They count as having that topic until somebody has checked them.
     """
 
     records: list[SensitiveRecord]
     not_covered: list[str]
     incomplete: Omittable[list[RecordGap]] = UNSET
+    unchecked: Omittable[list[SensitiveRecord]] = UNSET
 
 
 class SealedLabelRule(Struct, kw_only=True):

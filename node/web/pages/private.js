@@ -17,8 +17,8 @@ import { doing, focusQuestion, question, say, troubleWords } from './view.js';
 
 /**
  * @typedef {import('./topics.js').Topic} Topic
- * @typedef {{ record: string, custodian: string, category: string, topics: string[] }} SensitiveRecord
- * @typedef {{ records: SensitiveRecord[], not_covered: string[], incomplete?: import('./gaps.js').Gap[] }} Preview
+ * @typedef {{ record: string, custodian: string, category: string, categories?: string[], topics: string[] }} SensitiveRecord
+ * @typedef {{ records: SensitiveRecord[], unchecked?: SensitiveRecord[], not_covered: string[], incomplete?: import('./gaps.js').Gap[] }} Preview
  * @typedef {{ consents: any[], preview: Preview | null, asking: string, version: number }} State `asking` is the id of the button that waits for a confirmation.
  * @typedef {{ here: any, records: SensitiveRecord[] | null, state: State, update: (changes: Partial<State>) => void }} Page
  */
@@ -83,6 +83,9 @@ function otherChartsWarning({ names }, members, preview) {
 /** @type {(here: any) => Promise<Preview>} */
 const previewOf = ({ me, patient }) => get(me, '/v1/sensitive-records', { patient });
 
+/** @type {(here: any, update: Page['update']) => Promise<void>} */
+const previewAgain = (here, update) => previewOf(here).then((current) => update({ preview: current }), (error) => say(troubleWords(error), true));
+
 /**
  * The switches, with the records that each would shut. Records that a hospital is still copying are added.
  * @param {any} here
@@ -95,16 +98,24 @@ function topicList(here, first) {
   const topics = opened.length ? opened : TOPICS;
   return stateful(first, (state, update) => {
     const { preview } = state;
-    const again = () => previewOf(here).then((current) => update({ preview: current }), (error) => say(troubleWords(error), true));
+    const again = () => previewAgain(here, update);
     const gaps = preview?.incomplete?.filter((gap) => !isOtherChart(gap));
     warning ??= gaps?.length ? gapWarning(here, here.patient, { kinds: [], incomplete: gaps }, again) : [];
     const records = preview?.records.length ? preview.records : null;
     const note = records ? 'private.noDiagnosis' : preview && !preview.incomplete && 'private.nothingFound';
     return html`<div class="stack">${warning}
       <ul class="card topics">${topics.map((topic) => row({ here, records, state, update }, topic))}</ul>
+      ${uncheckedRecords(here, preview?.unchecked)}
       ${note ? html`<p class="soft">${words(note)}</p>` : omitted}</div>`;
   });
 }
+
+/**
+ * @param {any} here
+ * @param {SensitiveRecord[]} [records]
+ */
+const uncheckedRecords = (here, records) => (records
+  ? html`<div class="card tight" id="unchecked"><p>${words('private.unchecked')}</p>${preview(here, records)}</div>` : omitted);
 
 /** @param {string} text */
 const alarm = (text) => html`<p class="card alarm">${text}</p>`;
@@ -162,6 +173,8 @@ const setting = ({ here, state, update }, topic, wish) => doing(async (/** @type
   if (!button.isConnected) toggle.focus();
   const result = !isOn ? 'private.off' : isInEmergencies && mayOpenInEmergencies(state, topic) ? 'private.onAlways' : 'private.on';
   say([words(result), ...notes].join(' '), notes.length > 0, toggle);
+  // The first topic also hides the unchecked records, and they return with the last.
+  if (state.preview) previewAgain(here, update);
 });
 
 /**

@@ -42,6 +42,7 @@ export default {
   'private.noDiagnosis': 'Ein Eintrag unter einem Thema muss keine Diagnose sein. Auch Routinetests und Fragen zählen dazu.',
   'private.back': 'Unter „Freigaben“ ansehen',
   'private.noRecords': 'Keine Einträge gefunden',
+  'private.unchecked': 'Diese sind auch verborgen, weil CareTrace ihr Thema nicht erkennt. Bitten Sie das Krankenhaus, sie zu prüfen.',
   'private.nothingFound': 'Zu keinem dieser Themen wurde ein Eintrag gefunden.',
   'private.on': 'Dieses Thema ist jetzt verborgen.',
   'private.onAlways': 'Dieses Thema ist jetzt verborgen, auch im Notfall.',

@@ -42,6 +42,7 @@ export default {
   'private.noDiagnosis': 'A record under a topic need not be a diagnosis. Routine tests and questions count too.',
   'private.back': 'See it under Sharing',
   'private.noRecords': 'No records found',
+  'private.unchecked': 'These are hidden too, because CareTrace cannot tell what they are about. Ask the hospital to check them.',
   'private.nothingFound': 'No record was found under any of these topics.',
   'private.on': 'This topic is hidden now.',
   'private.onAlways': 'This topic is hidden now, also in an emergency.',

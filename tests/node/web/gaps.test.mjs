@@ -173,3 +173,16 @@ test('a chart names the hospitals that were not asked, without an alert', () => 
   assert.equal(page.all('[role=alert]')[0].hidden, true);
   assert.match(page.all('p.soft')[0].wording, /^This page does not look for other charts of this patient at East.* and West/);
 });
+
+test('Keep private lists the unchecked records that a topic hides too, and calls a letter with results a document', async () => {
+  const { show } = await load('pages/private.js');
+  const letter = { record: 'r-1', custodian: 'north', category: 'laboratory', categories: ['laboratory', 'document'], topics: ['MH'] };
+  const preview = { records: [letter], unchecked: [{ record: 'r-2', custodian: 'north', category: 'medication', topics: [] }], not_covered: [] };
+  const others = { ...EMPTY, member: 'north', present_member: 'north', consents: [], protocol: { version: 4 } };
+  globalThis.fetch = async (address) => Response.json(String(address).includes('sensitive-records') ? preview : others);
+
+  const page = drawn(await show({ ...here, me: { ...me, did: PIA }, offers: () => true }));
+
+  assert.match(page.wording, /Mental health.*1 document.*1 medicine/);
+  assert.match(page.all('#unchecked')[0].textContent, /1 medicine/);
+});

@@ -10,7 +10,9 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import typed_id
 from caretrace.protocol.consent import EndExclusion
 from caretrace.protocol.versions import RELEASED
+from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.store.doubts import SCAN
 from node.ledger.contracts.entries import RECORDS
 from node.servers.api.app import create_app
 from tests.support.api_server import services_of
@@ -77,6 +79,29 @@ async def test_the_preview_has_genetic_results_and_the_newest_versions_but_no_re
         {typed_id("r", corrected)},
         {typed_id("r", genetic)},
     ]
+
+
+async def test_the_preview_lists_the_unchecked_scan_that_a_hidden_topic_shuts(ward: Labelling) -> None:
+    ward.let_read()
+    about = RecordMetadata(patient=PIA.key, categories=("document",), doubts=(SCAN,))
+    scan = (await ward.north.uploads.upload(content_of(b"pixels"), about)).record
+    assert "unchecked" not in await preview(ward, ward.north)
+
+    ward.exclude(await ward.written(draft("deny", "MH")))
+
+    shown = await preview(ward, ward.north)
+    assert (shown["records"], [each["record"] for each in shown["unchecked"]]) == ([], [typed_id("r", scan)])
+    with pytest.raises(ReleaseRefusedError, match="withholds"):
+        await ward.reads(EVE, scan)
+
+
+async def test_the_preview_tells_a_letter_with_results_from_a_result(ward: Labelling) -> None:
+    about = RecordMetadata(patient=PIA.key, categories=("laboratory", "document"), sensitivities=("PSY",))
+    await ward.north.uploads.upload(content_of(b"letter"), about)
+
+    (letter,) = (await preview(ward, ward.north))["records"]
+
+    assert letter["categories"] == ["laboratory", "document"]
 
 
 async def test_the_preview_creates_no_key_and_no_other_hospital_gives_one(ward: Labelling) -> None:
