@@ -84,7 +84,7 @@ class MrnState(Struct, frozen=True, kw_only=True, omit_defaults=True):
         has_death_copy: the death in the demographics was copied from statements.
         alive_s: the event time at which each source has last said that the patient is alive.
         merged_with: the MRNs with which the EHR has merged this one, if no chart joins them.
-        replaced_by: the survivor of this MRN's last merge, if both have a chart. It is only for display.
+        replaced_by: the survivor of this MRN's last merge, if both have a chart. It grants nothing.
         is_reported: the EHR has described this person before.
         updated_s, linked_s: the event time of the newest update, and of the newest merge or unlink with each MRN.
     """

@@ -18,8 +18,9 @@ If the patient has no chart and cannot get one yet, or her identity is in doubt,
 inbox. A message that calls a result another patient's is converted before it leaves: until then, only the inbox
 withholds that result.
 
-A merge moves no record, so a message may correct a result or stop a medicine that is in another chart. That chart gets
-the message's retractions.
+A merge moves no record, so a message under the surviving MRN may correct a result or stop a medicine that is in a
+retired chart. That chart gets the message's retractions. The reverse would lose what a sender files again under the
+surviving MRN, and then deletes under the retired one.
 
 Example: only ORU is stored, and the EHR has no FHIR server. A result is ``stored``, and its resend is ``repeated``. A
 prescription in an RDE is ``discarded``, so the chart's medicines have a gap until it is sent again and stored.
@@ -64,6 +65,7 @@ from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
 from node.hospital.member.unknown_codes import UnknownCodeCounts
 from node.hospital.people import mpi
+from node.hospital.people.merged_charts import list_merged_charts
 from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.derivation.converter import RecordConverter
 from node.hospital.records.derivation.first_reports import TOGETHER_MAX, takes_nothing_back
@@ -175,6 +177,7 @@ class Hl7MessageStore:
         self._moved_visits = moved_visits
         self._data_keys = components.fact_store.data_keys
         self._ingest = IngestService(components)
+        self._retractor = FactRetractor(components)
         self._discarded = DiscardedMessages(self._data_keys)
         self._repeats = RepeatedAdtFilter(self._data_keys)
         self._arriving_after_move = set[tuple[bytes, str]]()
@@ -217,7 +220,7 @@ class Hl7MessageStore:
                 await in_thread(self._repeats.reset, chart)
             raise (StayNotStoredError(error.code, str(error)) if is_only_stay else error) from None
         if notice.kind != "ADT" and not all(map(takes_nothing_back, clinical.conversions)):
-            await self._retract_in_merged_charts(clinical, mrns)
+            await self._retract_in_merged_charts(clinical, patients[0][0])
         digest = self._data_keys.digest(clinical.name)
         if outcome == "withheld" and await self._may_open_later(mrns):
             await in_thread(self._discarded.add, mrns, digest, clinical.types)
@@ -402,23 +405,23 @@ class Hl7MessageStore:
         if clinical := await in_thread(self._convert, message, kind):
             await self._retract(clinical, chart)
 
-    async def _retract(self, clinical: ClinicalMessage, chart: bytes) -> None:
+    async def _retract(self, clinical: ClinicalMessage, chart: bytes, survivor: bytes | None = None) -> None:
         """Apply what a withheld message takes back. An opt-out, or the end of a consent, stops only additions."""
         await in_thread(self._repeats.reset, chart)
         with _translate_conversion_errors():
             for conversion in clinical.conversions:
-                await FactRetractor(self._components).retract(chart, conversion)
+                await self._retractor.retract(chart, conversion, survivor)
 
-    async def _retract_in_merged_charts(self, clinical: ClinicalMessage, mrns: set[str]) -> None:
+    async def _retract_in_merged_charts(self, clinical: ClinicalMessage, mrns: Sequence[str]) -> None:
         """Spare the allergies: they have no order number, so after a wrong merge a stranger's would be changed."""
         chart = await self._index.chart_of(*mrns)
-        if chart is None or await self._is_gone(chart, [*mrns]):
+        if chart is None or await self._is_gone(chart, mrns):
             return
-        for other in (await in_thread(self._index.person_of, chart)).merged:
-            if not await self._is_gone(other, await in_thread(self._index.store.mrns_of, other)):
-                await self._retract(
-                    clinical._replace(conversions=[*map(_without_allergies, clinical.conversions)]), other
-                )
+        store = self._index.store
+        for other, relation in await in_thread(lambda: list_merged_charts(store, self._index.person_of(chart))):
+            if relation == "replaces" and not await self._is_gone(other, await in_thread(store.mrns_of, other)):
+                spared = clinical._replace(conversions=[*map(_without_allergies, clinical.conversions)])
+                await self._retract(spared, other, chart)
 
     def _is_repeat(self, chart: bytes, stated: AdtStatements) -> bool:
         return self._repeats.is_repeat(chart, stated, IngestRecordLookup(self._components.fact_store, chart).current)

@@ -3,18 +3,19 @@
 During an opt-out, or without a consent, the node stores no new message. But readers must not go on seeing a result that
 it withdraws, or a medicine that it stops. Such a change is a *retraction*. It is stored in the row of the original that
 states the fact, and ``planner`` applies it each time that it converts that original. The message itself is the
-parameter ``withheld``.
+parameter ``withheld``. After a merge, a retired chart gets the retractions of its ``survivor``'s messages the same way.
 """
 
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import takewhile
 
-from node.formats.conversion.facts import Conversion
+from node.formats.conversion.facts import Conversion, OrderEvent
 from node.formats.conversion.originals import convert_cda_or_hl7v2, possible_former_names
 from node.formats.conversion.retractions import Retraction, find_retractions, name_facts
 from node.hospital.member.threads import in_thread
 from node.hospital.records.derivation.converter import RecordConverter
-from node.hospital.records.derivation.order_status import digest_order_numbers
+from node.hospital.records.derivation.order_status import decode_order_event, digest_order_numbers
 from node.hospital.records.derivation.plan import UNREADABLE, digest_sender, fact_id_scope
 from node.hospital.records.derivation.planning.workspace import find_histories
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
@@ -27,7 +28,10 @@ from node.hospital.records.store.derivation_table import (
     iter_chart_versions,
     read_row_unless_damaged,
 )
+from node.hospital.vault.lru_cache import BoundedCache
 from node.ledger.contracts.record_state import load_versions, require_record
+
+_CHARTS_MAX = 4096
 
 
 class FactRetractor:
@@ -36,15 +40,18 @@ class FactRetractor:
     def __init__(self, components: IngestComponents) -> None:
         self._components = components
         self._table = DerivationTable(components.fact_store.data_keys)
+        self._converted_up_to = BoundedCache[bytes, bytes](_CHARTS_MAX)
 
-    async def retract(self, chart: bytes, withheld: Conversion) -> None:
+    async def retract(self, chart: bytes, withheld: Conversion, survivor: bytes | None = None) -> None:
         """Wait until the chart shows a message's retractions. Raises the errors of ``RecordConverter.convert``."""
         converter = RecordConverter(self._components)
+        newest = next(iter_chart_versions(self._components.ledger.state, chart), b"")
         for original in await in_thread(self._find_unconverted, chart):
             with suppress(*UNREADABLE):  # It states no fact, and the conversion worker reports its damage.
                 await converter.convert(original)
+        self._converted_up_to.put(chart, newest)
         async with self._components.patient_locks.converting(chart):
-            originals = await in_thread(self._store_retractions, withheld, chart)
+            originals = await in_thread(self._store_retractions, withheld, chart, survivor)
         for original in originals:
             await converter.convert(original)
 
@@ -52,7 +59,8 @@ class FactRetractor:
         """Return the originals whose facts are not in the derivation table yet, the oldest first."""
         state = self._components.ledger.state
         unconverted = list[bytes]()
-        for version in iter_chart_versions(state, chart):
+        known = self._converted_up_to.get(chart)
+        for version in takewhile(lambda each: each != known, iter_chart_versions(state, chart)):
             if ConversionRoleFlags.ORIGINAL in self._table.role_of(require_record(state, version)):
                 versions = load_versions(state, version)
                 row = read_row_unless_damaged(self._table.find_original, versions[0])
@@ -60,14 +68,14 @@ class FactRetractor:
                     unconverted.append(version)
         return unconverted[::-1]
 
-    def _store_retractions(self, withheld: Conversion, chart: bytes) -> list[bytes]:
+    def _store_retractions(self, withheld: Conversion, chart: bytes, survivor: bytes | None) -> list[bytes]:
         """Return the originals that have some, also if an interrupted attempt has stored them."""
         originals = list[bytes]()
         scope = fact_id_scope(chart, IMPORT)
         for version in sorted({*self._find_candidates(withheld, scope), *self._find_results(chart, withheld)}):
             first = load_versions(self._components.ledger.state, version)[0]
             row = self._table.find_original(first)
-            if row is None or not (found := {*self._find_retractions(version, withheld, scope)}):
+            if row is None or not (found := {*self._find_retractions(version, withheld, scope, survivor)}):
                 continue
             originals.append(first)
             if not found <= row.retractions:
@@ -101,7 +109,9 @@ class FactRetractor:
         current = resolve_fact_statements(readable).current
         return current.original if current else None
 
-    def _find_retractions(self, version: bytes, withheld: Conversion, scope: str) -> Iterator[Retraction]:
+    def _find_retractions(
+        self, version: bytes, withheld: Conversion, scope: str, survivor: bytes | None
+    ) -> Iterator[Retraction]:
         if self._components.fact_store.is_erased(version):
             return
         held = self._components.held
@@ -109,6 +119,20 @@ class FactRetractor:
         for stored in convert_cda_or_hl7v2(content, held.conversion_settings):
             facts = name_facts(stored, scope)
             for each in find_retractions(stored, withheld, scope):
+                order = facts[each.fact].order
+                if survivor and order and self._means_other_order(withheld, order, survivor):
+                    continue
                 names = (each.fact, *possible_former_names(facts[each.fact], stored, scope))
                 if next(filter(None, map(self._original_of, names)), None) == version:
                     yield each
+
+    def _means_other_order(self, withheld: Conversion, order: OrderEvent, survivor: bytes) -> bool:
+        """Tell whether the survivor has only other products under an order's number, which may count per patient."""
+        if any(each.product == order.product and each.is_of_order(order) for each in withheld.order_events()):
+            return False
+        own = digest_order_numbers(order, digest_sender(withheld, fact_id_scope(survivor, IMPORT)))
+        histories = (self._table.find_history(ORDER_HISTORY + number) for number in (own.placer, own.filler) if number)
+        statements = (each for history in histories if history for each in history.statements)
+        earlier = (decode_order_event(each) for each in statements if each.is_current and each.sent_s < withheld.sent_s)
+        products = {each.product for each in earlier if each.product and each.is_of_order(own)}
+        return bool(products) and own.product not in products

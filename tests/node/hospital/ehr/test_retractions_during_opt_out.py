@@ -9,6 +9,7 @@ from caretrace.protocol.consent import Grant, Revoke
 from caretrace.protocol.transaction import derived_id
 from node.formats.conversion import hl7_messages
 from node.formats.conversion.retractions import OUTDATED_NOTE
+from node.hospital.records.derivation import retractor
 from node.hospital.records.derivation.converter import RecordConverter
 from node.hospital.records.store.derivation_table import iter_chart_versions
 from node.settings.config import CONVERTED_MESSAGES
@@ -263,3 +264,86 @@ async def test_what_is_taken_back_under_the_surviving_mrn_also_changes_the_merge
             ("Ramipril", "active"),
             ("Warfarin", "stopped"),
         ]
+
+
+SURVIVOR = "9124||Holm^Ida||19800101"
+under_survivor = partial(late, person=SURVIVOR)
+ADMISSION = under_survivor("ADT^A01", "PV1|1|I")
+MERGE = under_survivor("ADT^A40", "MRG|9123")
+
+
+async def facts_of_both(town):
+    await town.town.settle()
+    resources, _ = await read_chart(town, await town.north.ehr.index.chart_of(MRN))
+    return sorted(f"{name} {text}" for each in resources for name, text in describe([each]).items() if text)
+
+
+@pytest.mark.slow
+async def test_a_result_that_the_laboratory_moves_to_the_surviving_mrn_stays(tmp_path):
+    async with converting_town(tmp_path, **FEED) as town, town.reading_at_north():
+        town.town.vote_for_treatments()
+        await send(town, [BEFORE[0], oru(("K", 6.8, "F"), person=IDA), ADMISSION, MERGE])
+
+        await send(town, [oru(("K", 6.8, "F"), person=SURVIVOR), oru(("K", 6.8, "D"), hour=14, person=IDA)])
+
+        assert await facts_of_both(town) == ["K 6.8 final"]
+
+
+@pytest.mark.slow
+async def test_a_later_report_restores_a_result_that_was_withdrawn_during_a_wrong_merge(tmp_path):
+    async with converting_town(tmp_path, **FEED) as town, town.reading_at_north():
+        town.town.vote_for_treatments()
+        await send(town, [BEFORE[0], oru(("K", 6.8, "F"), person=IDA), ADMISSION, MERGE])
+        await send(town, [oru(("K", 6.8, "W"), hour=14, person=SURVIVOR)])
+        await send(town, [under_survivor("ADT^A37", f"PID|2||{IDA}", sent="20260302090000")])
+        await send(town, [late("ADT^A01", STAY, sent="20260302100000")])
+        assert await facts_of_both(town) == []
+
+        await send(town, [oru(("K", 6.8, "F"), hour=15, person=IDA)])
+
+        assert await facts_of_both(town) == ["K 6.8 final"]
+
+
+@pytest.mark.slow
+async def test_a_stop_spares_the_merged_charts_other_medicine_with_the_same_order_number(tmp_path):
+    own = early("RDE^O11", "ORC|NW|1", "RXE||^Insulin|8||U", "ORC|NW|2", "RXE||^Ramipril|5||mg", person=SURVIVOR)
+    async with converting_town(tmp_path, **FEED) as town, town.reading_at_north():
+        town.town.vote_for_treatments()
+        await send(town, [BEFORE[0], BEFORE[2], ADMISSION, own, MERGE])
+
+        await send(town, [under_survivor("RDE^O11", "ORC|DC|1", "ORC|DC|2")])
+
+        stopped = ["Insulin stopped", "Ramipril stopped", "Ramipril stopped"]
+        assert await facts_of_both(town) == [*stopped, "Warfarin active"]
+
+
+@pytest.mark.slow
+async def test_a_resend_takes_back_what_its_message_missed_before_the_merge(tmp_path):
+    changes = [oru(("K", 5.0, "C"), hour=14, person=SURVIVOR), under_survivor("RDE^O11", "ORC|DC|1")]
+    async with converting_town(tmp_path, **FEED) as town, town.reading_at_north():
+        town.town.vote_for_treatments()
+        await send(town, [BEFORE[0], oru(("K", 6.8, "F"), person=IDA), BEFORE[2], ADMISSION, *changes, MERGE])
+        assert await facts_of_both(town) == ["K 5.0 corrected", "K 6.8 final", "Ramipril active", "Warfarin active"]
+
+        await send(town, changes)
+
+        shown = ["K 5.0 corrected", "K 6.8 unknown outdated", "Ramipril active", "Warfarin stopped"]
+        assert await facts_of_both(town) == shown
+
+
+@pytest.mark.slow
+async def test_messages_after_a_merge_do_not_each_walk_through_the_other_chart(tmp_path, monkeypatch):
+    walked = []
+
+    def counting(state, chart):
+        for version in iter_chart_versions(state, chart):
+            walked.append(version)
+            yield version
+
+    async with converting_town(tmp_path, **FEED) as town:
+        await send(town, [*BEFORE[:3], ADMISSION, MERGE, under_survivor("RDE^O11", "ORC|DC|8")])
+        monkeypatch.setattr(retractor, "iter_chart_versions", counting)
+
+        await send(town, [under_survivor("RDE^O11", "ORC|DC|9")])
+
+        assert len(walked) <= 2
