@@ -14,6 +14,7 @@ From 0.13.2 on, north and south also have HL7 v2 feeds; ``Story.feed`` says what
 From 0.13.3 on, north makes its backups itself, and only their journal has Pia's last record.
 From 0.14.0 on, the ledger also has a stop, a delegate's grant and an emergency without a quorum.
 The nodes stop during a second outage, whose emergency they still owe to the ledger.
+From 0.15.0 on, north has files that state facts about patients; ``Story.add_files`` says which.
 """
 
 import json
@@ -31,7 +32,7 @@ from tests.support.jumping_clock import conditions_of
 from tests.support.past_release import past_release
 from tests.support.running_network import RunningNetwork, running_network, until
 from tests.support.settled_charts import await_charts
-from tests.support.stored_files import PASSPHRASE, RELEASES, STORED_RELEASES, has_journal
+from tests.support.stored_files import PASSPHRASE, RELEASES, STORED_RELEASES, has_journal, has_stated_files
 from tests.support.upgrades import vote_for_treatments
 
 # The nodes run with the real clock, so nothing may end while these homes are tested.
@@ -108,6 +109,17 @@ class Story:
         self.expected["charts"] = {each.mrn: each.chart for each in (north, south, ida, ada, duplicate)}
         self.expected["results"] = sorted(south.readable_values())
 
+    def add_files(self) -> None:
+        """A file has Ada's opt-out, which counts, and another has Jörg's death, which waits for the desk."""
+        ada = Hospital(self.network, "north", "4713", "Ada", "19511123").message("ADT^A31", f"CON|1|001{'|' * 9}R")
+        joerg = Hospital(self.network, "north", "4715", "Joerg", "19700101").message("ADT^A08")
+        for mrn, message in (("4713", ada), ("4715", joerg + b"|" * 21 + b"20261224|Y")):
+            (self.folder / "files" / f"{mrn}.hl7").write_bytes(message)
+            self.ask(f"record add files/{mrn}.hl7 --patient {mrn}")
+        (self.expected["task"],) = (
+            each["task"] for each in self.ask("patient worklist")["tasks"] if each["kind"] == "file_death"
+        )
+
     def use_version_9(self) -> None:
         """Pia stops sharing with east, and Dora grants west for her. The ledger learns of an emergency in an outage."""
         stopped = self.ask(f"consent grant --patient pia --to east --purpose TREAT {UNTIL}")["consent"]
@@ -179,6 +191,8 @@ def main(release: str) -> None:
         story.fill_wallet()
         if has_feeds:
             story.feed()
+        if has_stated_files(release):
+            story.add_files()
         if version >= 9:
             story.use_version_9()
         story.take_along()

@@ -25,7 +25,14 @@ from tests.support.raw_transactions import caller, outcome_of, provision
 from tests.support.running_network import RunningNetwork, until
 from tests.support.settled_charts import await_charts
 from tests.support.source_tree import ROOT
-from tests.support.stored_files import PASSPHRASE, STORED_RELEASES, Stored, has_journal, unpack_release
+from tests.support.stored_files import (
+    PASSPHRASE,
+    STORED_RELEASES,
+    Stored,
+    has_journal,
+    has_stated_files,
+    unpack_release,
+)
 
 pytestmark = pytest.mark.cluster
 
@@ -160,6 +167,19 @@ def test_what_the_feeds_have_sent_is_read_in_both_directions(
         assert found["4713"][0]["patient"] == stored.expected["charts"]["4713"]
         assert "Jörg" in str(found["4715"])
         assert "4712" in str(ask(network, "patient objections --node north"))
+
+
+@pytest.mark.parametrize("release", [*filter(has_stated_files, STORED_RELEASES)])
+def test_the_opt_out_in_a_file_holds_and_the_death_in_a_file_still_waits_for_the_desk(
+    release: str, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    stored = unpack_release(tmp_path_factory.mktemp("s"), release)
+    with started(stored) as network:
+        of_ada = ask(network, "patient worklist --patient 4713 --node north")["tasks"]
+        waiting = ask(network, "patient worklist --node north")["tasks"]
+
+    assert "opt_out" in [each["kind"] for each in of_ada]
+    assert [each["task"] for each in waiting if each["kind"] == "file_death"] == [stored.expected["task"]]
 
 
 @pytest.fixture(scope="module", params=releases_from(9))

@@ -20,6 +20,7 @@ STORED_RELEASES = {
     "0.13.2": (past_release.RELEASE_0_13, 8),
     "0.13.3": (past_release.RELEASE_0_13_3, 8),
     "0.14.0": (past_release.RELEASE_0_14, 9),
+    "0.15.0": (past_release.RELEASE_0_15, 9),
 }
 """The commit and the protocol version of each archive in ``RELEASES``."""
 PASSPHRASE = "of a stored wallet"
@@ -52,6 +53,11 @@ class Stored:
 def has_journal(release: str) -> bool:
     """Tell whether the stored backups of a release have a journal."""
     return tuple(map(int, release.split("."))) >= (0, 13, 3)
+
+
+def has_stated_files(release: str) -> bool:
+    """Tell whether the stored homes of a release have files that state facts about patients."""
+    return tuple(map(int, release.split("."))) >= (0, 15, 0)
 
 
 def unpack(folder: Path, version: int = 0) -> Stored:
