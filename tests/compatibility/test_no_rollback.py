@@ -9,7 +9,7 @@ import pytest
 from node.hospital.backup.journal.restore_point import read_restore_point
 from node.hospital.backup.sets import BackupFolder
 from node.settings.home import Home
-from tests.support.own_backups import back_up_with_a_journal, new_backup_key
+from tests.support.own_backups import back_up_with_a_journal, keep_only_the_first_backup, new_backup_key
 from tests.support.past_release import PREVIOUS, past_release
 from tests.support.running_network import RunningNetwork, installed_program, running_network, until
 
@@ -41,6 +41,7 @@ def upgraded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Upgraded]:
         (later := folder.parent / "later.txt").write_text("Written after the upgrade.")
         new.ask("record", "add", str(later), "--patient", "pia", "--category", "document", "--node", "north")
         new.ask("stop", "--force", "--home", str(new.place("north").home))
+        keep_only_the_first_backup(folder.parent / "backups")
         yield Upgraded(old, new, record)
 
 

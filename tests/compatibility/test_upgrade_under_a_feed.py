@@ -17,14 +17,13 @@ import pytest
 
 from caretrace.protocol.versions import RELEASED
 from node.hospital.backup.journal.restore_point import read_restore_point
-from node.hospital.backup.sets import BackupFolder
 from node.settings.home import Home
 from testnet.chart_page import ChartPageClient
 from testnet.cluster import await_gateways, gateway_pid, start_gateways
 from tests.support.feeding_hospital import ALLERGIES, MRNS, Hospital
 from tests.support.fixtures.stored_homes_fixtures import await_owed_entries
 from tests.support.jumping_clock import build_clock, give_clock, needs_compiler
-from tests.support.own_backups import back_up_with_a_journal, new_backup_key
+from tests.support.own_backups import back_up_with_a_journal, keep_only_the_first_backup, new_backup_key
 from tests.support.past_release import (
     PREVIOUS,
     RELEASE_0_8,
@@ -176,10 +175,7 @@ def lose_the_disk_and_restore(network: RunningNetwork, hospital: Hospital) -> No
     home = network.place(hospital.name).home
     network.kill(hospital.name)
     shutil.rmtree(home)
-    # A node makes a backup soon after each start, and a restore takes the newest.
-    for later in BackupFolder(backups_of(hospital)).names()[1:]:
-        for file in backups_of(hospital).glob(f"sets/{later}.*"):
-            file.unlink()
+    keep_only_the_first_backup(backups_of(hospital))
     organisation_key = network.folder / "cold" / f"{hospital.name}-organisation.key"
     keys = ("--key", "backup.key", "--organisation-key", str(organisation_key))
     network.ask("restore", str(backups_of(hospital)), *keys, "--home", str(home))

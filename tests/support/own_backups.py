@@ -4,6 +4,7 @@ from pathlib import Path
 
 import tomlkit
 
+from node.hospital.backup.sets import BackupFolder
 from tests.support.running_network import RunningNetwork, until
 
 
@@ -21,3 +22,10 @@ def back_up_with_a_journal(network: RunningNetwork, name: str, backups: Path, re
     path.write_text(tomlkit.dumps(settings))
     network.restart(name)
     until(lambda: any(backups.glob("sets/*.json")) and "journal_behind" not in str(network.status(name)))
+
+
+def keep_only_the_first_backup(backups: Path) -> None:
+    """A node makes a backup soon after each start, and a restore takes the newest."""
+    for later in BackupFolder(backups).names()[1:]:
+        for file in backups.glob(f"sets/{later}.*"):
+            file.unlink()
