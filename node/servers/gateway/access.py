@@ -694,12 +694,29 @@ async def break_the_glass(fhir_request: FhirRequest) -> Response:
     parameters = _operation_parameters(fhir_request, "reason", "words")
     request = EmergencyRequest(patient=patient, reason=parameters["reason"], words=parameters["words"])
     opened = await fhir_request.post(EMERGENCIES, Emergency, request)
-    # The emergency must not fail for another chart. Each search reports one that has stayed closed.
-    with suppress(ProblemError):
-        for each in (await find_matched_charts(fhir_request, patient)).linked:
-            await fhir_request.post(EMERGENCIES, Emergency, msgspec.structs.replace(request, patient=each.patient))
+    note = " ".join([*await _open_matched_charts(fhir_request, request), PROTECTED_ELSEWHERE])
     warning = {"warning": OUTAGE_WARNING} if opened.in_outage else {}
-    return fhir_response(_parameters({"case": opened.case, "note": PROTECTED_ELSEWHERE} | warning), 201)
+    return fhir_response(_parameters({"case": opened.case, "note": note} | warning), 201)
+
+
+async def _open_matched_charts(fhir_request: FhirRequest, request: EmergencyRequest) -> list[str]:
+    """Open an emergency for each match. Return a sentence for each gap, because the first must not fail for another.
+
+    No search would tell: a treatment or a consent reads such a chart, silently without what the patient hides.
+    """
+    again = "Records may be missing until you send this request again."
+    try:
+        matches = await find_matched_charts(fhir_request, request.patient)
+    except ProblemError as problem:
+        return [f"This emergency covers no other chart of the patient: {problem.detail}. {again}"]
+    gaps = [f"This emergency covers no chart that {each} has yet to name. {again}" for each in matches.unanswered]
+    for each in matches.linked:
+        try:
+            await fhir_request.post(EMERGENCIES, Emergency, msgspec.structs.replace(request, patient=each.patient))
+        except ProblemError as problem:
+            why = "; ".join(filter(None, (problem.detail, problem.hint)))
+            gaps.append(f"This emergency does not cover the chart at {each.member}: {why}. {again}")
+    return gaps
 
 
 async def declare_treatment(request: FhirRequest) -> Response:

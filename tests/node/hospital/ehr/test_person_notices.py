@@ -6,6 +6,8 @@ import trio
 from caretrace.keys.did import encode_did
 from caretrace.protocol.codes import labels_meant, placeholder
 from caretrace.protocol.consent import Exclude, Period, Provision
+from caretrace.protocol.emergency import ReviewCase
+from caretrace.protocol.ids import IdKind
 from node.hospital.ehr import worklist
 from node.hospital.ehr.identity import discovery, matched_charts
 from node.hospital.member.custodian import PeerUnreachableError
@@ -13,6 +15,7 @@ from node.hospital.records.labels.rules import LabelPlaceholderResolver
 from node.ledger.network.peers import NO_SUCH_SERVICE
 from node.settings.config import EhrSettings
 from tests.support.patience import PATIENCE_S
+from tests.support.small_ledger import service
 from tests.support.two_ehrs import DIAGNOSIS, HIV, WORKLIST, Site, in_region
 
 pytestmark = pytest.mark.slow
@@ -127,6 +130,28 @@ async def test_an_emergency_learns_that_a_second_one_is_in_vain_only_while_she_h
     assert await linked() == [other_chart | {"opted_out": True}]
     await opt_out(north, "101", is_withdrawn=True)
     assert await linked() == [other_chart]
+
+
+@in_region
+async def test_an_emergency_by_fhir_names_the_matched_chart_that_it_could_not_open(north, south):
+    await match(north, south)
+    said = [{"name": "reason", "valueCode": "OVRER"}, {"name": "words", "valueString": "found unconscious"}]
+    gateway = await south.gateway()
+    (found,) = (await gateway.ask("ito", "GET", "/Patient", params={"identifier": f"{south.system}|901"}))["entry"]
+
+    async def note():
+        path = f"/Patient/{found['resource']['id']}/$break-the-glass"
+        opened = await gateway.ask("ito", "POST", path, 201, json={"resourceType": "Parameters", "parameter": said})
+        return next(each["valueString"] for each in opened["parameter"] if each["name"] == "note")
+
+    assert "This emergency" not in await note()
+    (at_north,) = (await south.desk(f"/v1/cases?patient={encode_did(north.chart('101'))}"))["cases"]
+    verdict = ReviewCase(IdKind.CASE.parse(at_north["case"]), "unjustified")
+    assert north.region.chain.do("access.review", verdict, [service("north")], "north").code == "ok"
+
+    refused = await note()
+    assert "This emergency does not cover the chart at north" in refused
+    assert "the number " in refused
 
 
 @in_region
