@@ -247,7 +247,7 @@ class EhrConnector:
             self.activations,
             self.unassigned,
             self.moved_visits,
-            self._held.doubts,
+            self._held,
         )
         self.matches = MatchedChartFinder(context, index, self.pulls.triggers, self.named_matches)
         gaps.awaited = self.matches.awaited_hospitals

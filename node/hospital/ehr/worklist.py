@@ -64,7 +64,8 @@ from node.hospital.people.received_notices import ReceivedNotice
 from node.hospital.people.unclaimed import OBJECTED
 from node.hospital.records.labels.sensitive import current_records
 from node.hospital.records.release.policy_factory import hides_topic
-from node.hospital.records.store.doubts import SCAN, DoubtStore
+from node.hospital.records.store.doubts import SCAN
+from node.hospital.records.store.held_records import HeldRecords
 from node.ledger.contracts.entries import CUSTODIANS, is_member_or_successor, member_and_predecessors
 from node.ledger.contracts.record_state import require_record
 from node.ledger.contracts.signers import is_unclaimed_patient
@@ -190,7 +191,7 @@ class IdentityReviewWorklist:
         activations: ChartActivationService,
         unassigned: UnassignedRecords,
         moved_visits: MovedVisits,
-        doubts: DoubtStore,
+        held: HeldRecords,
     ) -> None:
         self._context = context
         self._index = index
@@ -205,7 +206,7 @@ class IdentityReviewWorklist:
         self._activations = activations
         self._unassigned = unassigned
         self._moved_visits = moved_visits
-        self._doubts = doubts
+        self._held = held
 
     async def show_tasks(self, chart: bytes | None = None) -> Worklist:
         """Return the open tasks; or all links of a ``chart``, whose decided ones can be undone.
@@ -518,10 +519,10 @@ class IdentityReviewWorklist:
         """The desk has no decision: somebody who may read these records must label them."""
         state = self._context.state
         names = member_and_predecessors(self._context.member, state)
-        for chart in self._doubts.charts_with(SCAN):
+        for chart in self._held.doubts.charts_with(SCAN):
             if hides_topic(state, chart, self._index.person_of(chart).restricting):
                 own = (each for each, entry in current_records(state, chart) if entry.custodian in names)
-                scans = (each for each in own if SCAN in self._doubts.of_record(each))
+                scans = (each for each in own if SCAN in self._held.doubts_about(each))
                 if records := (*map(IdKind.RECORD.id, scans),):
                     yield _Task(kind="scan", first=self._entry_of(chart), records=records, actions={})
 

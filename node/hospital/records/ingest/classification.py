@@ -100,15 +100,15 @@ def with_doubts(
     if GENETICS in topics:
         categories = sort_strictest_first((*categories, GENETICS))
     doubts = [code for code, label in meant.items() if not label]
-    # No other hospital gets a message. Its files become records of their own, whose doubts it shares.
+    # A message has the codes of its converted facts. ``HeldRecords.doubts_about`` says how long its own scan counts.
     is_message = isinstance(data := (resource or {}).get("data"), bytes) and starts_like_hl7v2(data)
     # Whoever rules out a topic has looked at the record.
     if not (is_message or metadata.not_about):
         doubts += [
             cause_of_code(system, code) for system, code in bare_codes if not settings.label_of_clinical_code(code)
         ]
-        if found is None or UNREAD in found.guesses:
-            doubts.append(SCAN)
+    if not metadata.not_about and (found is None or UNREAD in found.guesses):
+        doubts.append(SCAN)
     return replace(metadata, categories=categories, sensitivities=(*labels,), doubts=(*doubts,))
 
 

@@ -127,6 +127,12 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
         return self.is_done and self.copied_gaps.issuperset(self.all_gaps())
 
     @property
+    def has_records_of_files(self) -> bool:
+        """Whether it is a message whose files are in its derived letters or excerpts."""
+        has_letter = any(resource_type_of_fact(name) == "DocumentReference" for name in self.records)
+        return bool(self.is_message) and self.has_all_records and has_letter and self.copied_gaps.issuperset(self.gaps)
+
+    @property
     def is_replaced(self) -> bool:
         """Whether it is superseded, so that it states at most its allergies."""
         return any(name.startswith(DOCUMENT_HISTORY) for name in self.outdated)

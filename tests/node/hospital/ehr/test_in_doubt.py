@@ -341,9 +341,7 @@ async def add_message_with_a_scan(north, ada, *segments):
     content = "\r".join((*segments, scan)).encode()
     item = IngestItem(content=content, resource=None, facts=NO_IDENTITY_KEYS, about=about, is_unclassified=True)
     await IngestService(north.node.ingest_components).ingest([IngestEntry(item, IMPORT, converts=True)])
-    message = next(iter_chart_versions(north.region.chain.kept.state, ada.key))
-    await convert_stored(north)
-    return message
+    return next(iter_chart_versions(north.region.chain.kept.state, ada.key))
 
 
 LETTER = (
@@ -364,6 +362,7 @@ REPORT = (
 async def test_a_scan_withholds_the_message_that_carries_it_until_somebody_has_checked_it(north, south, segments):
     ada = await admit(north, south)
     message = await add_message_with_a_scan(north, ada, *segments)
+    await convert_stored(north)
     assert await readable(north, message) == [True]
 
     await north.keep_private(ada)
@@ -375,6 +374,33 @@ async def test_a_scan_withholds_the_message_that_carries_it_until_somebody_has_c
     ((scan,),) = [each["records"] for each in await north.tasks()]
 
     await IngestService(north.node.ingest_components).reclassify(IdKind.RECORD.parse(scan), (), ("HIV",), "Ruth Meier")
+
+    assert (await readable(north, message), await north.tasks()) == ([True], [])
+
+
+@in_region
+async def test_a_message_with_a_scan_is_withheld_before_its_conversion(north, south):
+    ada = await admit(north, south)
+    message = await add_message_with_a_scan(north, ada, *LETTER)
+    assert await readable(north, message) == [True]
+
+    await north.keep_private(ada)
+
+    assert await readable(north, message) == [False]
+    assert await types_in_doubt(north, ada) == [["Composition", "DocumentReference"]]
+
+
+@in_region
+async def test_a_message_whose_scan_is_not_converted_is_withheld_until_somebody_has_checked_it(north, south):
+    ada = await admit(north, south)
+    await north.keep_private(ada)
+    message = await add_message_with_a_scan(north, ada, LETTER[0].replace("MDM^T02", "VXU^V04"), LETTER[1])
+    await convert_stored(north)
+    assert await readable(north, message) == [False]
+    assert [each["records"] for each in await north.tasks()] == [[IdKind.RECORD.id(message)]]
+
+    await IngestService(north.node.ingest_components).reclassify(message, (), ("HIV",), "Ruth Meier")
+    await convert_stored(north)
 
     assert (await readable(north, message), await north.tasks()) == ([True], [])
 
