@@ -5,11 +5,13 @@ from base64 import b64encode
 import pytest
 from msgspec.structs import replace
 
+from caretrace.keys.did import encode_did
+from caretrace.keys.encryption import Same, make_link
 from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.consent import ALWAYS, Exclude
 from caretrace.protocol.emergency import OpenEmergency, SealedWords
 from caretrace.protocol.ids import IdKind
-from caretrace.protocol.people import Delegate
+from caretrace.protocol.people import Delegate, LinkIdentity
 from caretrace.protocol.record import HoldRecord, RequestErasure
 from caretrace.protocol.transaction import derived_id
 from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
@@ -25,6 +27,8 @@ from node.hospital.records.store.derivation_table import iter_chart_versions
 from node.ledger.contracts.entries import ACCESSES
 from node.ledger.contracts.record_state import require_record
 from node.settings.config import EhrSettings
+from tests.support import signing_clients
+from tests.support.api_server import services_of
 from tests.support.clinical_files import ccd, cda_allergy
 from tests.support.governance_ledger import vote_out
 from tests.support.hospitals import content_of, erasures_of
@@ -447,6 +451,38 @@ async def test_a_delegate_is_listed_only_what_he_can_open(north, south, home):
 
     assert {each["category"]: each["count"] for each in listed["kinds"]} == {"allergy": 2, "condition": 1}
     assert "in_doubt" not in [each["cause"] for each in listed.get("incomplete", ())]
+
+
+async def preview(site, patient, reader):
+    await site.region.settle()
+    services = services_of(site.node, site.region.chain)
+    async with signing_clients.letting_people_in(services, site.region.folder / "people.sock") as client:
+        request = client.build_request("GET", "/v1/sensitive-records", params={"patient": encode_did(patient.key)})
+        request.headers.update(signing_clients.signature(reader, request, created=services.wall_ms() // 1000))
+        shown = (await client.send(request)).json()
+    return len(shown["records"]), len(shown.get("unchecked", ()))
+
+
+@in_region
+async def test_the_preview_tells_a_delegate_nothing_that_she_hides_in_another_chart(north, south):
+    ada = await admit(north, south)
+    chain = north.region.chain
+    chain.register(at_south := Actor("Ada at south"), "south")
+    same = Same(chain.genesis.chain_id, ada.key, at_south.key)
+    link = make_link(same, at_south.seed, at_south.key, [north.node.custodian.encryption_key])
+    require_ok(chain.do("identity.link", LinkIdentity(link), [ada], "north"))
+    await north.node.link_exchange.step()
+    chain.register(son := Actor("Piotr"), "north")
+    require_ok(chain.do("identity.delegate", Delegate(son.key, ("read",), chain.time_s + 86_400), [ada], "north"))
+    await add_file(north, ada)
+    await add_file(north, ada, b"The test is reactive.", "HIV")
+    assert await preview(north, ada, son) == (1, 0)
+
+    topic = await south.node.label_tags.for_rule(at_south.key, "HIV")
+    rule = provision("deny", practitioners=(son.key,), tags=(topic.tag,))
+    require_ok(chain.do("consent.exclude", Exclude(rule, False), [at_south], "south"))
+
+    assert (await preview(north, ada, ada), await preview(north, ada, son)) == ((1, 1), (0, 0))
 
 
 # --- Unknown codes ---------------------------------------------------------------------------------------------------
