@@ -84,6 +84,7 @@ from node.servers.api.responses import (
 )
 from node.servers.gateway.capabilities import OF_EVERY_READ, RECORD_TYPES, patient_element_of
 from node.servers.gateway.people import LocalPatient, PatientReferenceCache, resolve_bundle_patients, resolve_patient
+from node.servers.gateway.references import collect_links
 from node.servers.gateway.requests import (
     COMMA,
     INLINE_BYTES_MAX,
@@ -416,7 +417,9 @@ async def store_record(patients: PatientReferenceCache, request: FhirRequest) ->
     # A header may have only printable ASCII, and the reason of a parser may quote the file.
     headers |= {"x-caretrace-warning": re.sub(r"[^ -~]", "?", warning)} if (warning := draft.warning(made)) else {}
     kept = resource | {"id": name, "meta": meta, patient_element_of(request.kind): draft.patient.reference}
-    return stored_resource_response(request, kept, status, headers, draft.describe(made))
+    # The node has stored its links without their signatures.
+    unsigned = await in_thread_if_large(request.body, lambda: collect_links(kept).resource)
+    return stored_resource_response(request, unsigned, status, headers, draft.describe(made))
 
 
 async def _upload_as_new(request: FhirRequest, draft: PreparedResource) -> UploadResult:

@@ -11,7 +11,7 @@ from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.store.derivation_table import ConversionRoleFlags
 from node.servers.gateway import access, requests
 from node.servers.gateway.token_socket import ConnectionPool
-from tests.support.fhir_gateways import DID, PIA, code_of
+from tests.support.fhir_gateways import DID, LABORATORY, PIA, code_of
 from tests.support.fixtures.search_completeness_fixtures import deposit  # noqa: F401
 from tests.support.fixtures.searching_by_fhir_fixtures import OF_SOUTH, PATIENT, result, search, store
 
@@ -125,6 +125,17 @@ async def test_a_stored_link_loses_its_signature_wherever_it_stands(south, depos
     (shown,) = await search(south, "Observation")
 
     assert (shown["note"], shown["meta"]["source"]) == ([{"text": link}], link)
+
+
+async def test_the_response_to_a_create_has_its_links_as_they_are_stored(north):
+    link = "https://files.example/a1?page=2"
+    signed = f"{link}&Signature=secret"
+    sent = result(1, "2025-01-01", note=[{"text": signed}], meta={"source": signed})
+
+    response = await north.send(LABORATORY, "POST", "/Observation", json=sent)
+
+    assert "signature" in response.headers["x-caretrace-warning"]
+    assert (response.json()["note"], response.json()["meta"]["source"]) == ([{"text": link}], link)
 
 
 @pytest.mark.parametrize(("extensions", "status"), [(31, 200), (32, 404)])
