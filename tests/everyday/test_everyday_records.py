@@ -218,7 +218,7 @@ def test_with_west_down_a_new_patients_allergy_and_anticoagulant_are_on_the_firs
     for selector, text in first_screen.items():
         pc.see(selector, text)
     pc.see(LOADED)
-    pc.see("#status > summary", "West Hospital has not answered yet")
+    pc.see("#status > summary", "West Hospital may find more records")
     assert pc.run("return [...document.querySelectorAll('.alarm')].every((each) => !each.checkVisibility())")
     assert max(pc.run(BOTTOM, selector) for selector in first_screen) < LAPTOP[1]
     pc.see("[data-section=problems]", "North Hospital withholds some records")

@@ -42,7 +42,16 @@ test('unfinished searches, and the sensitive records that wait for them, are one
   const [warning] = drawn(arrivingRecords(here, PIA, { ...EMPTY, incomplete }, () => [])).all('[role=alert]');
 
   assert.equal(warning.childElementCount, 1);
-  assert.match(warning.textContent, /not yet said.*withholds records/);
+  assert.match(warning.textContent, /cannot say yet.*withholds records/);
+});
+
+test('a hospital that waits for others in its search is not said to be silent about its own records', (context) => {
+  context.mock.timers.enable({ apis: ['setTimeout'] });
+
+  const [warning] = drawn(arrivingRecords(here, PIA, { ...EMPTY, incomplete: [gap('matching')] }, () => [])).all('[role=alert]');
+
+  assert.match(warning.textContent, /^North.* cannot say yet whether there are more records of this patient\. Allergies may be missing/);
+  assert.match(warning.dataset.headline, /^North.* may find more records$/);
 });
 
 test('the records are drawn again when the copying ends, although another gap stays', async (context) => {
