@@ -374,6 +374,7 @@ export default {
   'asked.corrected': 'Eine neuere Fassung ist registriert.',
   'asked.notCorrected': 'Es ist keine neuere Fassung registriert.',
   'asked.twins': 'Steht auch in',
+  'asked.noTwins': 'Nichts gefunden. Verglichen werden aber nur einzelne Ergebnisse, Allergien, Warnhinweise und Medizinprodukte. Lassen Sie bei einem Befundbericht, Brief, einer Diagnose oder einem Medikament ärztlich prüfen, ob andere Einträge dasselbe besagen.',
   'asked.awaitsTwins': 'Andere Einträge besagen noch dasselbe. Die Anfrage bleibt im Eingang, bis jeder berichtigt oder zurückgezogen ist oder Sie sie beibehalten.',
   'asked.keepTwins': 'Unverändert beibehalten',
   'asked.erasure.not-requested': 'Nicht gelöscht.',

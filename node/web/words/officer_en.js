@@ -374,6 +374,7 @@ export default {
   'asked.corrected': 'A newer version is registered.',
   'asked.notCorrected': 'No newer version is registered.',
   'asked.twins': 'Also stated in',
+  'asked.noTwins': 'None found, but only a single result, allergy, alert or device is compared. For a report, letter, diagnosis or medicine, have a clinician check whether other records repeat it.',
   'asked.awaitsTwins': 'Other records still say the same. The request stays in the inbox until each is corrected or withdrawn, or you keep them.',
   'asked.keepTwins': 'Keep them as they are',
   'asked.erasure.not-requested': 'Not erased.',

@@ -50,3 +50,8 @@ test('records are named by title and source, and not by their ids', async () => 
   assert.match(facts.Record, /^Latex \(allergies\)HL7 v2 message · ORBIS · 1 December 2026$/);
   assert.match(facts['Also stated in'], /C-CDA document · 1 December 2026$/);
 });
+
+test('a correction without other records says which kinds are not compared', async () => {
+  assert.match((await factsOf({ kind: 'correction' }))['Also stated in'], /For a report, letter, .* check whether other records repeat it/);
+  assert.equal((await factsOf({ kind: 'erasure' }))['Also stated in'], undefined);
+});

@@ -91,7 +91,7 @@ function factsOf(names, request) {
     [words('inbox.due'), !outcome && day(dueOf(request))],
     [words(kind === 'complaint' ? 'asked.look' : 'asked.record'), own ?? [about, looked && time(looked)].filter(Boolean).join(' · ')],
     [words('asked.reference'), reference],
-    [words('asked.twins'), twins.length > 0 && twins],
+    [words('asked.twins'), twins.length > 0 ? twins : kind === 'correction' && own && words('asked.noTwins')],
     [words('asked.state'), stateOf(names, request)],
   ];
 }
