@@ -11,8 +11,9 @@ from functools import partial
 from typing import NamedTuple, override
 
 import msgspec
+from msgspec.structs import replace
 
-from caretrace.answers.product import Product
+from caretrace.answers.product import Product, RecallNotice
 from caretrace.keys.did import parse_did
 from caretrace.protocol.codec import tagged_digest
 from caretrace.protocol.declaring import StateReader
@@ -42,6 +43,9 @@ _RETRACTIONS = {
     "recall-undone": "The notice that {}, batch {}, is recalled was a mistake.",
     "recall-misdirected": "The recall notice about {}, batch {}, was not for you. It was recorded for you by mistake.",
 }
+_RECALL_CORRECTED = (
+    "This replaces the earlier notices about this batch, whose details no longer apply. A recall is still in force."
+)
 _VERDICT_CHANGED = "We have checked the access of {} again, and no longer find that it was not justified."
 # An older verdict is no news. The patient still sees it on the emergency's card.
 _VERDICT_NEWS_MS = 30 * 86_400_000
@@ -245,25 +249,37 @@ class RecallNoticeWorker(SingleJobWorker):
 
     @override
     async def do(self) -> bool:
-        """Write the missing notices, and retract those whose recall or patient was a mistake."""
+        """Write the missing notices, and correct or retract those whose recall or patient was a mistake."""
         news = await in_thread(self._list_recalls, reads_only=True)
         in_force = defaultdict[tuple[bytes, str], list[_NoticeInForce]](list)
         for recall in news.recalls:
+            lot = normalise_lot(recall.lot)
             for did in dict.fromkeys((*recall.patients, *recall.possibly)):
-                details = PrivateMessageDetails(
-                    about=name_for_patients(recall.gtin, recall.product),
-                    reference=recall.lot,
-                    is_uncertain=did in recall.possibly,
-                    level=recall.level or 0,
-                    reasons=tuple(recall.reasons or ()),
-                )
-                notice = _recall_notice(recall.gtin, recall.level, details, self._context.wall_ms())
-                in_force[parse_did(did), normalise_lot(recall.lot)].append(_NoticeInForce(recall.gtin, notice))
-                await self._store.change(parse_did(did), partial(_with_recall, notice))
-        for kind, patients in (("recall-undone", news.undone), ("recall-misdirected", news.misdirected)):
+                valid = self._notice_in_force(recall, is_uncertain=did in recall.possibly)
+                in_force[parse_did(did), lot].append(valid)
+                await self._store.change(parse_did(did), partial(_with_recall, valid.notice))
+            # Who has returned her pack gets no first notice, but may have one that needs a correction.
+            for patient in map(parse_did, recall.returned or ()):
+                if named := news.undone.get((patient, lot)):
+                    is_uncertain = "possibly" in named and "recalled" not in named
+                    in_force[patient, lot].append(self._notice_in_force(recall, is_uncertain=is_uncertain))
+        for patient, lot in news.undone:
+            await self._store.change(patient, partial(_with_corrections, lot, in_force[patient, lot]))
+        freed = [each for each, named in news.undone.items() if "" in named]
+        for kind, patients in (("recall-undone", freed), ("recall-misdirected", news.misdirected)):
             for patient, lot in patients:
                 await self._store.change(patient, partial(self._retract, kind, lot, in_force[patient, lot]))
         return True
+
+    def _notice_in_force(self, recall: RecallNotice, *, is_uncertain: bool) -> _NoticeInForce:
+        details = PrivateMessageDetails(
+            about=name_for_patients(recall.gtin, recall.product),
+            reference=recall.lot,
+            is_uncertain=is_uncertain,
+            level=recall.level or 0,
+            reasons=tuple(recall.reasons or ()),
+        )
+        return _NoticeInForce(recall.gtin, _recall_notice(recall.gtin, recall.level, details, self._context.wall_ms()))
 
     def _retract(
         self, kind: str, lot: str, in_force: Sequence[_NoticeInForce], messages: list[StoredMessage]
@@ -294,6 +310,19 @@ def _with_recall(notice: StoredMessage, messages: list[StoredMessage]) -> list[S
         return messages
     lot = normalise_lot(notice.details.reference)
     return [*(each for each in messages if not any(_is_about(each, kind, lot) for kind in _RETRACTIONS)), notice]
+
+
+def _with_corrections(
+    lot: str, in_force: Sequence[_NoticeInForce], messages: list[StoredMessage]
+) -> list[StoredMessage]:
+    """Replace a product's outdated notices about a lot by the one in force. That is news again, and says why."""
+    ids = {each.notice.id for each in in_force}
+    for valid in in_force:
+        outdated = {each.id for each in messages if _is_about(each, "recall", lot) and valid.replaces(each)} - ids
+        if outdated:
+            correction = replace(valid.notice, details=replace(valid.notice.details, words=_RECALL_CORRECTED))
+            messages = [*(each for each in messages if each.id not in {*outdated, correction.id}), correction]
+    return messages
 
 
 def _is_about(message: StoredMessage, kind: str, lot: str) -> bool:

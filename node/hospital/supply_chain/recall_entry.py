@@ -26,7 +26,7 @@ from node.formats.lot_lists import (
 )
 from node.hospital.member.context import MemberContext
 from node.hospital.supply_chain.labels import normalise_lot, product_number
-from node.hospital.supply_chain.local_recalls import LocalRecall
+from node.hospital.supply_chain.local_recalls import Involvement, LocalRecall
 from node.hospital.supply_chain.lot_stock import LotStockLocator
 from node.hospital.supply_chain.recall_finder import RecallFinder
 from node.hospital.supply_chain.recipient_store import GivenItem
@@ -114,22 +114,22 @@ class LocalRecallService:
             log.info("%s undid the recall %s", encode_did(pharmacist) if pharmacist else "the operator", recall.id)
         return self._count(recall)
 
-    def patients_of_undone(self) -> set[tuple[bytes, str]]:
-        """Return each patient, with the normalised lot, whom an undone recall named and no recall in force does."""
+    def patients_of_undone(self) -> dict[tuple[bytes, str], set[Involvement]]:
+        """Return how the recalls in force name the items of undone ones, by patient and normalised lot."""
         recalls, _ = self._recalls.all()
-        return {
-            (self._recipients.current_chart(item.patient), normalise_lot(lot))
-            for recall in recalls
-            if recall.undone_ms
-            for lot in self._finder.lots_of(recall)
-            for item in self._named_items(recall, lot)
-            if item.patient and not self._is_recalled(item, lot)
-        }
+        found = dict[tuple[bytes, str], set[Involvement]]()
+        for recall in recalls:
+            for lot in self._finder.lots_of(recall) if recall.undone_ms else ():
+                for item in self._named_items(recall, lot):
+                    if item.patient:
+                        patient = self._recipients.current_chart(item.patient)
+                        found.setdefault((patient, normalise_lot(lot)), set()).add(self._involvement(item, lot))
+        return found
 
-    def _is_recalled(self, item: GivenItem, lot: str) -> bool:
+    def _involvement(self, item: GivenItem, lot: str) -> Involvement:
         spelling = item.lot if normalise_lot(item.lot) == normalise_lot(lot) else lot
         recall = self._finder.recall_of(item.gtin, spelling)
-        return bool(recall and self._finder.involvement(recall, item))
+        return self._finder.involvement(recall, item) if recall else ""
 
     def _count(self, recall: LocalRecall) -> RecallMatches:
         lots = self._finder.lots_of(recall)

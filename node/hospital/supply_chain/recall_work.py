@@ -16,7 +16,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.supply_chain.implants import ImplantRegistry
 from node.hospital.supply_chain.inventory import InventoryQueries
 from node.hospital.supply_chain.labels import normalise_lot
-from node.hospital.supply_chain.local_recalls import LocalRecall
+from node.hospital.supply_chain.local_recalls import Involvement, LocalRecall
 from node.hospital.supply_chain.recall_finder import RecallFinder
 from node.hospital.supply_chain.recall_rules import LotRecall
 from node.hospital.supply_chain.recipient_store import DAMAGED, GivenItem
@@ -43,10 +43,13 @@ class RecallOverview(NamedTuple):
 
 
 class RecallNews(NamedTuple):
-    """The recalls in force, the patients of ``undone`` ones, and those who were recorded for an item by mistake."""
+    """The recalls in force, the patients of ``undone`` ones, and those who were recorded for an item by mistake.
+
+    ``undone`` also says how the recalls in force name each of the items that an undone one has named.
+    """
 
     recalls: Sequence[RecallNotice]
-    undone: set[PatientAndLot]
+    undone: dict[PatientAndLot, set[Involvement]]
     misdirected: set[PatientAndLot]
 
 

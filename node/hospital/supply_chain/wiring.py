@@ -167,7 +167,7 @@ class SupplyChainComponents:
         """Return what the patients must be told. Nothing is retracted while a recall in force may be missing."""
         overview = self.recall_work.overview()
         if not overview.is_complete:
-            return RecallNews(overview.recalls, set(), set())
+            return RecallNews(overview.recalls, {}, set())
         return RecallNews(overview.recalls, self.local_recalls.patients_of_undone(), overview.misdirected)
 
     def close(self) -> None:

@@ -99,6 +99,7 @@ function noticeParts(here, { kind, hospital }, { about = '', reference, time: mo
   const name = names.hospital(hospital);
   if (kind === 'recall') {
     return html`<p class="subject"><strong>${about}</strong><br>${words('recall.lot', { lot: reference })}</p>
+      ${said ? html`<p><strong>${words('recall.corrected')}</strong></p>` : omitted}
       <p>${words(isUncertain ? 'recall.possibly' : 'recall.got', { hospital: name })}</p>
       ${reasons.map((reason) => html`<p class="reason">${words(`recallReason.${reason}`)}</p>`)}
       ${level ? html`<p>${words(`recall.level.${level}`)}</p>` : omitted}

@@ -54,6 +54,7 @@ export default {
   'recall.contact': 'Fehlt Ihnen die Nummer Ihrer Station oder Apotheke bei {hospital}, fragen Sie danach: {contact}',
   'recall.misdirected': 'Der Rückruf von {product}, Charge {lot}, betrifft Sie nicht. Das Produkt war irrtümlich bei Ihnen eingetragen.',
   'messages.kind.recall-misdirected': 'Ein Rückruf betrifft Sie nicht',
+  'recall.corrected': 'Dies ersetzt die früheren Mitteilungen zu dieser Charge, deren Angaben nicht mehr gelten. Ein Rückruf besteht weiterhin.',
   'recall.undone': 'Die Mitteilung, dass {product}, Charge {lot}, zurückgerufen ist, war ein Irrtum.',
   'notice.unjustified': { one: '{hospital} hat einen Zugriff auf Ihre Daten vom {time} geprüft. Er war nicht berechtigt.', other: '{hospital} hat {count} Zugriffe auf Ihre Daten geprüft. Sie waren nicht berechtigt: {time}.' },
   'notice.verdictChanged': '{hospital} hatte Ihnen mitgeteilt, dass ein Zugriff auf Ihre Daten am {time} nicht berechtigt war. Nach erneuter Prüfung hält es daran nicht fest.',

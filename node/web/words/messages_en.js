@@ -54,6 +54,7 @@ export default {
   'recall.contact': 'If you have no number of your ward or pharmacy at {hospital}, ask for one: {contact}',
   'recall.misdirected': 'The recall notice about {product}, batch {lot}, was not for you. It was recorded for you by mistake.',
   'messages.kind.recall-misdirected': 'A recall notice was not for you',
+  'recall.corrected': 'This replaces the earlier notices about this batch, whose details no longer apply. A recall is still in force.',
   'recall.undone': 'The notice that {product}, batch {lot}, is recalled was a mistake.',
   'notice.unjustified': { one: '{hospital} has found that an access to your data on {time} was not justified.', other: '{hospital} has found that {count} accesses to your data were not justified: {time}.' },
   'notice.verdictChanged': '{hospital} had told you that an access to your data on {time} was not justified. It has checked again, and no longer says so.',

@@ -380,6 +380,51 @@ def test_an_undone_recall_is_retracted_although_another_product_with_that_lot_st
     assert sorted(notices(network)) == [("recall", "Ramipril", LOT), ("recall-undone", "Valsartan", LOT)]
 
 
+@pytest.mark.parametrize("is_returned", [False, True], ids=["kept", "returned"])
+@pytest.mark.parametrize("is_mistake_first", [False, True], ids=["mistake last", "mistake first"])
+def test_after_one_of_two_recalls_is_undone_the_patient_has_only_the_other_one_as_news(
+    network, is_mistake_first, is_returned
+):
+    store = network.nodes["north"].messaging.store
+    product(network, f"dispense {TO_PIA} --serial 1")
+    right = f"recall --local --gtin {GTIN} --all-lots --class 3 --reason labelling --reference D-16"
+    entered = {}
+    for recall in (RECALL, right) if is_mistake_first else (right, RECALL):
+        entered[recall] = product(network, f"{recall} --yes")["recall"]
+        notices(network)
+    trio.run(store.mark_seen, PIA.key, PIA.key, [each.id for each in trio.run(store.of, PIA.key)])
+    if is_returned:
+        product(network, f"return --serial 1 {OF_LOT}")
+
+    product(network, f"undo-recall {entered[RECALL]}")
+
+    assert notices(network) == [("recall", f"GTIN {GTIN}", LOT)]
+    (notice,) = trio.run(store.of, PIA.key)
+    assert (notice.details.level, notice.details.reasons, notice.details.is_uncertain) == (3, ("labelling",), False)
+    assert "replaces the earlier notices" in notice.details.words
+    assert notice.news_ms(PIA.key)
+
+    trio.run(store.mark_seen, PIA.key, PIA.key, [notice.id])
+    notices(network)
+    assert [each.news_ms(PIA.key) for each in trio.run(store.of, PIA.key)] == [0]
+
+    product(network, f"undo-recall {entered[right]}")
+    assert notices(network) == [("recall-undone", f"GTIN {GTIN}", LOT)]
+
+
+def test_an_undone_recall_is_no_news_if_another_one_says_the_same(network):
+    store = network.nodes["north"].messaging.store
+    product(network, f"dispense {TO_PIA} --serial 1")
+    undone = product(network, f"{RECALL} --yes")["recall"]
+    product(network, f"{RECALL}-again --yes")
+    notices(network)
+    before = trio.run(store.of, PIA.key)
+
+    product(network, f"undo-recall {undone}")
+
+    assert (len(notices(network)), trio.run(store.of, PIA.key)) == (1, before)
+
+
 def test_the_preview_of_a_recall_counts_a_patient_who_has_returned_her_pack(network):
     product(network, f"dispense {TO_PIA} --serial 1")
     product(network, f"issue {OF_LOT} --serial 2 --ward ICU --unverified")
