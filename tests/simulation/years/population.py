@@ -105,7 +105,8 @@ class Population:
         await self._network.do(patient.site, call, [patient.actor], patient.member)
 
     async def add_record(self, patient: Patient, site: Site, *, is_hidden: bool) -> None:
-        content = b"Result" + self._chance.randbytes(self._chance.randint(1, 3000)).hex().encode()
+        # The node takes a long word for encoded data, and withholds that while the patient hides a topic.
+        content = b"Result " + self._chance.randbytes(self._chance.randint(1, 3000)).hex(" ", 2).encode()
         about = RecordMetadata(
             patient=patient.actor.key, categories=("laboratory",), sensitivities=("HIV",) * is_hidden
         )
