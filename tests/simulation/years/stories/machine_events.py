@@ -184,9 +184,8 @@ async def _start_from_the_past(s: Scene) -> None:
         if fact.hospital == s.at and fact.now.labels and any(each.label for each in fact.now.owner.exclusions):
             fact.embargoed_until_s = s.now_s + 72 * 3600
     # A document marks the allergies that it omits. If it is lost, so are their newest versions.
-    listed = [
-        each for each in s.world.facts if each.hospital == s.at and each.original and each.kind == "AllergyIntolerance"
-    ]
+    allergies = (each for each in s.world.facts if each.hospital == s.at and each.kind == "AllergyIntolerance")
+    listed = [each for each in allergies if each.is_converted and not each.is_from_feed]
     lost_lists = {each.now.owner for each in listed if each.now.since_s > s.world.backed_up_s[s.at]}
     for fact in listed:
         fact.is_lost |= fact.now.owner in lost_lists and not fact.is_erased

@@ -260,6 +260,11 @@ EXACT_STORIES = {
     "a file's refusal on the day of an agreement counts once the desk has confirmed it": """
         16000015 --steps admit:annie:north:342 end_opt_out_of_ehr:annie:north:181 end_opt_out_of_ehr:annie:north:51
     """,
+    "a lost document has also marked an allergy that the desk had moved": """
+        16000077 --steps admit:annie:north:947 import_ccda:annie:north:239 discharge:annie:north:168
+        correct_wrong_claim:annie:north:85 identify_trauma_patient:annie:north:303 back_up:annie:north:1
+        import_ccda:annie:north:209 restore:annie:north:1
+    """,
     "a former hospital takes back a death that a search has read": """
         11800003 --steps admit:annie:north:679 import_genetic_result:annie:north:265 get_key:annie:north:32
         change_hospital:annie:south:100 die:annie:north:676 cancel_death:annie:north:139 exclude_record:annie:north:188
