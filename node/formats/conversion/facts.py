@@ -244,11 +244,13 @@ class Conversion:
     An excerpt has the content of ``copied_gaps``. Only a C-CDA has ``document_id`` and ``replaced_ids``.
     ``is_superseded`` is the status of the DocumentReference around it.
     ``unknown_document_type`` is the code of a letter's type, if no table has it and no text explains it.
+    ``message_type`` is the first part of MSH-9.
     Only a message has a ``visit``: the number in PV1-19, or else what identifies its stay.
     ``visit_authority`` has assigned that number (PV1-19.4); empty if the message does not say.
     """
 
     format: Literal["ccda", "hl7v2", "dicom", "fhir"]
+    message_type: str = ""
     sender: str = ""
     document_id: str = ""
     replaced_ids: tuple[str, ...] = ()

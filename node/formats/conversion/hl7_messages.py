@@ -105,7 +105,7 @@ def convert_hl7_message(message: Hl7Message, settings: ConversionSettings) -> Co
     sent_s = header.time(7).seconds
     sender = "|".join(header.value(each) or header.value(each, 2) for each in (3, 4))
     issued_s = find_segment(segments, "EVN").time(2).seconds or sent_s
-    found = Conversion(format="hl7v2", sender=sender, issued_s=issued_s, sent_s=sent_s)
+    found = Conversion(format="hl7v2", message_type=header.code(9), sender=sender, issued_s=issued_s, sent_s=sent_s)
     if len({each.text(3) for each in segments if each.name == "PID"}) > 1:
         if any(each.name in (*_SEGMENT_MAPPERS, *_UNMAPPED, "ORC", "TXA") for each in segments):
             found.add_gap("the message is about several patients", ANY_TYPE)

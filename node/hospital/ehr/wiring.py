@@ -64,6 +64,7 @@ from node.hospital.ehr.identity.named_matches import NamedMatchExchange
 from node.hospital.ehr.identity.partner_mrns import PartnerMrnResolver
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.ehr.identity.person_notices import PersonNoticeExchange
+from node.hospital.ehr.identity.retired_charts import RetiredChartRetractor
 from node.hospital.ehr.identity.undecided_choices import UndecidedChoiceWorker
 from node.hospital.ehr.progress import PROBLEMS_MAX, SyncStateStore
 from node.hospital.ehr.statements.service import StatementService
@@ -166,6 +167,7 @@ class EhrConnector:
         self.merges = merges = PatientMergeReconciler(index, statements, intake, targets, progress)
         self.unassigned = UnassignedRecords(index, mover, merges)
         self.moved_visits = MovedVisits(ingest, index, intake)
+        self.retired_charts = RetiredChartRetractor(ingest, index)
         self.pulls = pulls = ChartSynchroniser(
             context, settings, ehr, entries, statements, intake, targets, merges, progress
         )
@@ -191,7 +193,7 @@ class EhrConnector:
         progress = self.progress
         data_keys = ingest.fact_store.data_keys
         self.messages = Hl7MessageStore(
-            settings, ingest, index, self.statements, self.pulls, progress, self.moved_visits
+            settings, ingest, index, self.statements, self.pulls, progress, self.moved_visits, self.retired_charts
         )
         handler = AdtHandler(context, config, index, self.statements, self.pulls, progress, self._want, self.messages)
         self.file_entrance = FileEntrance(context, index, self.statements, handler)

@@ -573,6 +573,10 @@ class PatientRegistrar:
         did = self._mrn_index.owner(mrn)
         return did is not None and self.objections.for_chart(self._context.state, did, [mrn]) is not None
 
+    async def is_gone(self, did: bytes, mrns: Sequence[str]) -> bool:
+        """Tell whether a patient is forgotten, or has closed her chart. Then not even a retraction is stored."""
+        return await in_thread(self.is_forgotten, mrns) or await self.is_closed(did)
+
     async def is_closed(self, did: bytes) -> bool:
         """Tell whether a patient has closed this chart, or one that they have linked with it."""
         return await in_thread(self._is_closed, did, reads_only=True)

@@ -18,15 +18,10 @@ If the patient has no chart and cannot get one yet, or her identity is in doubt,
 inbox. A message that calls a result another patient's is converted before it leaves: until then, only the inbox
 withholds that result.
 
-A merge moves no record, so a message under the surviving MRN may correct a result or stop a medicine that is in a
-retired chart. That chart gets the message's retractions. The reverse would lose what a sender files again under the
-surviving MRN, and then deletes under the retired one.
-
 Example: only ORU is stored, and the EHR has no FHIR server. A result is ``stored``, and its resend is ``repeated``. A
 prescription in an RDE is ``discarded``, so the chart's medicines have a gap until it is sent again and stored.
 """
 
-import dataclasses
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import islice, takewhile
@@ -37,7 +32,6 @@ from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
 from node.formats.conversion.dispositions import is_disposition
 from node.formats.conversion.facts import EMBEDDED_CDA, ClinicalFactStatus, Conversion
 from node.formats.conversion.originals import ParsedOriginal, assign_fact_ids, convert_cda_or_hl7v2, parse_original
-from node.formats.conversion.same_fact import ALLERGY
 from node.formats.conversion.settings import ConversionSettings
 from node.formats.fhir.elements import FhirError
 from node.formats.hl7v2.content import clinical_segments, possible_types, reports_wrong_patient
@@ -58,6 +52,7 @@ from node.hospital.ehr.hl7.moved_visits import MovedVisits
 from node.hospital.ehr.hl7.repeats import AdtStatements, RepeatedAdtFilter, statements_in
 from node.hospital.ehr.hl7.unusable import UnusableMessage, name_without_files
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
+from node.hospital.ehr.identity.retired_charts import RetiredChartRetractor
 from node.hospital.ehr.progress import SyncStateStore
 from node.hospital.ehr.statements.service import StatementService
 from node.hospital.ehr.sync_problems import make_sync_problem
@@ -65,10 +60,9 @@ from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
 from node.hospital.member.unknown_codes import UnknownCodeCounts
 from node.hospital.people import mpi
-from node.hospital.people.merged_charts import list_merged_charts
 from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.derivation.converter import RecordConverter
-from node.hospital.records.derivation.first_reports import TOGETHER_MAX, takes_nothing_back
+from node.hospital.records.derivation.first_reports import TOGETHER_MAX
 from node.hospital.records.derivation.plan import UNREADABLE, fact_id_scope
 from node.hospital.records.derivation.planning.repeated_messages import reverses_last_word
 from node.hospital.records.derivation.retractor import FactRetractor
@@ -166,6 +160,7 @@ class Hl7MessageStore:
         synchroniser: ChartSynchroniser,
         progress: SyncStateStore,
         moved_visits: MovedVisits,
+        retired_charts: RetiredChartRetractor,
     ) -> None:
         """Store the types in ``settings.mllp_store``."""
         self._settings = settings
@@ -175,6 +170,7 @@ class Hl7MessageStore:
         self._synchroniser = synchroniser
         self._progress = progress
         self._moved_visits = moved_visits
+        self._retired_charts = retired_charts
         self._data_keys = components.fact_store.data_keys
         self._ingest = IngestService(components)
         self._retractor = FactRetractor(components)
@@ -219,8 +215,11 @@ class Hl7MessageStore:
             if notice.kind == "ADT" and (chart := await self._index.chart_of(*mrns)):
                 await in_thread(self._repeats.reset, chart)
             raise (StayNotStoredError(error.code, str(error)) if is_only_stay else error) from None
-        if notice.kind != "ADT" and not all(map(takes_nothing_back, clinical.conversions)):
-            await self._retract_in_merged_charts(clinical, patients[0][0])
+        # A withheld or resent message gets no conversion, which would do this. Nor may a wrong result wait for one.
+        is_due = outcome != "stored" or reports_wrong_patient(message)
+        if is_due and (chart := await self._index.chart_of(*patients[0][0])):
+            with _translate_conversion_errors():
+                await self._retired_charts.retract(chart, clinical.conversions, IMPORT)
         digest = self._data_keys.digest(clinical.name)
         if outcome == "withheld" and await self._may_open_later(mrns):
             await in_thread(self._discarded.add, mrns, digest, clinical.types)
@@ -287,7 +286,7 @@ class Hl7MessageStore:
         if obstacle == FROZEN or (not obstacle and await in_thread(self._index.store.is_held, chart)):
             detail = "the patient's identity is in doubt; the message waits for the registration desk"
             raise Hl7MessageError("patient.unconfirmed", detail)
-        if obstacle and not await self._is_gone(chart, mrns):
+        if obstacle and not await self._index.store.registrar.is_gone(chart, mrns):
             await self._retract(clinical, chart)
         if bool(obstacle) or await in_thread(self._is_erased, chart, clinical.name):
             return "withheld"
@@ -393,35 +392,21 @@ class Hl7MessageStore:
         if RECORDS.get(self._components.ledger.state, record) is None:
             raise Hl7MessageError("tx.not_committed", "the ledger does not have its record yet", is_transient=True)
 
-    async def _is_gone(self, chart: bytes, mrns: Sequence[str]) -> bool:
-        """Tell whether a patient is forgotten, or has closed her chart. Then not even a retraction is stored."""
-        registrar = self._index.store.registrar
-        return await in_thread(registrar.is_forgotten, mrns) or await registrar.is_closed(chart)
-
     async def apply_retractions(self, message: bytes, kind: str, chart: bytes, mrns: Sequence[str]) -> None:
         """Apply only what a message takes back. Raises like ``store_message``."""
-        if kind not in map(str.upper, self._settings.mllp_store) or await self._is_gone(chart, mrns):
+        if kind not in map(str.upper, self._settings.mllp_store) or await self._index.store.registrar.is_gone(
+            chart, mrns
+        ):
             return
         if clinical := await in_thread(self._convert, message, kind):
             await self._retract(clinical, chart)
 
-    async def _retract(self, clinical: ClinicalMessage, chart: bytes, survivor: bytes | None = None) -> None:
+    async def _retract(self, clinical: ClinicalMessage, chart: bytes) -> None:
         """Apply what a withheld message takes back. An opt-out, or the end of a consent, stops only additions."""
         await in_thread(self._repeats.reset, chart)
         with _translate_conversion_errors():
             for conversion in clinical.conversions:
-                await self._retractor.retract(chart, conversion, survivor)
-
-    async def _retract_in_merged_charts(self, clinical: ClinicalMessage, mrns: Sequence[str]) -> None:
-        """Spare the allergies: they have no order number, so after a wrong merge a stranger's would be changed."""
-        chart = await self._index.chart_of(*mrns)
-        if chart is None or await self._is_gone(chart, mrns):
-            return
-        store = self._index.store
-        for other, relation in await in_thread(lambda: list_merged_charts(store, self._index.person_of(chart))):
-            if relation == "replaces" and not await self._is_gone(other, await in_thread(store.mrns_of, other)):
-                spared = clinical._replace(conversions=[*map(_without_allergies, clinical.conversions)])
-                await self._retract(spared, other, chart)
+                await self._retractor.retract(chart, conversion, IMPORT)
 
     def _is_repeat(self, chart: bytes, stated: AdtStatements) -> bool:
         return self._repeats.is_repeat(chart, stated, IngestRecordLookup(self._components.fact_store, chart).current)
@@ -526,11 +511,6 @@ class Hl7MessageStore:
             if place and made.answer == "different":
                 self._stored_early.put(clinical.content, clinical)
         return results[0]
-
-
-def _without_allergies(conversion: Conversion) -> Conversion:
-    facts = [fact for fact in conversion.facts if all(each.type != ALLERGY for each in (fact, *fact.quotes))]
-    return dataclasses.replace(conversion, facts=facts)
 
 
 def _as_entry(clinical: ClinicalMessage, chart: bytes) -> IngestEntry:

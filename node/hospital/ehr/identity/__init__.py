@@ -14,5 +14,6 @@
 | ``activation`` | lets a patient add a matched chart to her account by letter; ``activation_upkeep`` ends that |
 | ``partner_mrns`` | finds a chart by its patient's MRN at a partner |
 | ``mrn_moves`` | moves MRNs with their records to another chart |
+| ``retired_charts`` | applies a surviving chart's corrections to the charts that a merge has retired |
 | ``merged_restrictions`` | takes objections and protections along to a new MRN, and ends what a merge has shared |
 """

@@ -27,7 +27,7 @@ that record stays. If she erases the other too, it is destroyed. ``docs/rules/co
 """
 
 import logging
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
@@ -491,6 +491,8 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
         self._table = DerivationTable(self._data_keys)
         self._slots = trio.CapacityLimiter(RIDERS_MAX)
         self._large_slots = trio.CapacityLimiter(2)
+        # It is called with an original whose job has converted it, and raises like ``RecordConverter.convert``.
+        self.on_converted: Callable[[bytes], Awaitable[None]] | None = None
 
     @override
     def lane_of(self, key: bytes) -> bytes:
@@ -537,6 +539,8 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
         originals, replacements = await in_thread(self._sort_jobs, patients)
         failed = [*await run_jobs_concurrently(originals, self.convert)]
         failed += [record for record in replacements if not await self._convert_replacement(record)]
+        converted = [each for each in (*originals, *replacements) if each not in failed]
+        failed += [each for each in converted if not await self._report_converted(each)]
         for fact in filter(self._is_labelled_fact, patients):
             lacking = await in_thread(self._converter.originals_lacking_labels, fact)
             if not all([await self.convert(each, again=True) for each in lacking]):
@@ -553,6 +557,18 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
         undone = {each for each in set().union(*following.values()) if not await self.convert(each, again=True)}
         failed += [fact for fact, originals in following.items() if originals & undone]
         return [*failed, *[fact for fact in known if not await self.label_twins(fact)]]
+
+    async def _report_converted(self, version: bytes) -> bool:
+        """Return False if that must be tried again."""
+        try:
+            if self.on_converted and RECORDS.get(self._context.state, version):
+                await self.on_converted(version)
+        except UNREADABLE as error:
+            log.error("record %s changes no merged chart; see caretrace vault verify: %s", version.hex(), error)
+        except (IngestError, UploadError, LabelKeyUnavailableError) as error:
+            log.warning("record %s changes its merged charts later: %s", version.hex(), error.code)
+            return False
+        return True
 
     def _find_following(self, version: bytes) -> set[bytes]:
         components = self._components

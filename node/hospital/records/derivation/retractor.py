@@ -3,7 +3,7 @@
 During an opt-out, or without a consent, the node stores no new message. But readers must not go on seeing a result that
 it withdraws, or a medicine that it stops. Such a change is a *retraction*. It is stored in the row of the original that
 states the fact, and ``planner`` applies it each time that it converts that original. The message itself is the
-parameter ``withheld``. After a merge, a retired chart gets the retractions of its ``survivor``'s messages the same way.
+parameter ``withheld``. After a merge, a retired chart gets the retractions of its ``survivor``'s originals too.
 """
 
 from collections.abc import Iterator
@@ -19,7 +19,7 @@ from node.hospital.records.derivation.order_status import decode_order_event, di
 from node.hospital.records.derivation.plan import UNREADABLE, digest_sender, fact_id_scope
 from node.hospital.records.derivation.planning.workspace import find_histories
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
-from node.hospital.records.ingest.request import IMPORT, IngestComponents
+from node.hospital.records.ingest.request import IngestComponents
 from node.hospital.records.store.derivation_rules import resolve_fact_statements
 from node.hospital.records.store.derivation_table import (
     ORDER_HISTORY,
@@ -42,7 +42,7 @@ class FactRetractor:
         self._table = DerivationTable(components.fact_store.data_keys)
         self._converted_up_to = BoundedCache[bytes, bytes](_CHARTS_MAX)
 
-    async def retract(self, chart: bytes, withheld: Conversion, survivor: bytes | None = None) -> None:
+    async def retract(self, chart: bytes, withheld: Conversion, system: str, survivor: bytes | None = None) -> None:
         """Wait until the chart shows a message's retractions. Raises the errors of ``RecordConverter.convert``."""
         converter = RecordConverter(self._components)
         newest = next(iter_chart_versions(self._components.ledger.state, chart), b"")
@@ -51,7 +51,7 @@ class FactRetractor:
                 await converter.convert(original)
         self._converted_up_to.put(chart, newest)
         async with self._components.patient_locks.converting(chart):
-            originals = await in_thread(self._store_retractions, withheld, chart, survivor)
+            originals = await in_thread(self._store_retractions, withheld, chart, system, survivor)
         for original in originals:
             await converter.convert(original)
 
@@ -68,14 +68,17 @@ class FactRetractor:
                     unconverted.append(version)
         return unconverted[::-1]
 
-    def _store_retractions(self, withheld: Conversion, chart: bytes, survivor: bytes | None) -> list[bytes]:
+    def _store_retractions(
+        self, withheld: Conversion, chart: bytes, system: str, survivor: bytes | None
+    ) -> list[bytes]:
         """Return the originals that have some, also if an interrupted attempt has stored them."""
         originals = list[bytes]()
-        scope = fact_id_scope(chart, IMPORT)
+        scope = fact_id_scope(chart, system)
+        survivors_scope = fact_id_scope(survivor, system) if survivor else None
         for version in sorted({*self._find_candidates(withheld, scope), *self._find_results(chart, withheld)}):
             first = load_versions(self._components.ledger.state, version)[0]
             row = self._table.find_original(first)
-            if row is None or not (found := {*self._find_retractions(version, withheld, scope, survivor)}):
+            if row is None or not (found := {*self._find_retractions(version, withheld, scope, survivors_scope)}):
                 continue
             originals.append(first)
             if not found <= row.retractions:
@@ -110,7 +113,7 @@ class FactRetractor:
         return current.original if current else None
 
     def _find_retractions(
-        self, version: bytes, withheld: Conversion, scope: str, survivor: bytes | None
+        self, version: bytes, withheld: Conversion, scope: str, survivors_scope: str | None
     ) -> Iterator[Retraction]:
         if self._components.fact_store.is_erased(version):
             return
@@ -120,17 +123,17 @@ class FactRetractor:
             facts = name_facts(stored, scope)
             for each in find_retractions(stored, withheld, scope):
                 order = facts[each.fact].order
-                if survivor and order and self._means_other_order(withheld, order, survivor):
+                if survivors_scope and order and self._means_other_order(withheld, order, survivors_scope):
                     continue
                 names = (each.fact, *possible_former_names(facts[each.fact], stored, scope))
                 if next(filter(None, map(self._original_of, names)), None) == version:
                     yield each
 
-    def _means_other_order(self, withheld: Conversion, order: OrderEvent, survivor: bytes) -> bool:
+    def _means_other_order(self, withheld: Conversion, order: OrderEvent, survivors_scope: str) -> bool:
         """Tell whether the survivor has only other products under an order's number, which may count per patient."""
         if any(each.product == order.product and each.is_of_order(order) for each in withheld.order_events()):
             return False
-        own = digest_order_numbers(order, digest_sender(withheld, fact_id_scope(survivor, IMPORT)))
+        own = digest_order_numbers(order, digest_sender(withheld, survivors_scope))
         histories = (self._table.find_history(ORDER_HISTORY + number) for number in (own.placer, own.filler) if number)
         statements = (each for history in histories if history for each in history.statements)
         earlier = (decode_order_event(each) for each in statements if each.is_current and each.sent_s < withheld.sent_s)

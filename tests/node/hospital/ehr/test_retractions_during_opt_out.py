@@ -2,6 +2,7 @@
 
 import re
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
@@ -13,7 +14,7 @@ from node.hospital.records.derivation import retractor
 from node.hospital.records.derivation.converter import RecordConverter
 from node.hospital.records.store.derivation_table import iter_chart_versions
 from node.settings.config import CONVERTED_MESSAGES
-from tests.support.clinical_files import hl7_message, oru
+from tests.support.clinical_files import ccd, hl7_message, oru
 from tests.support.converting_town import converting_town
 from tests.support.mock_ehr import SYSTEM
 from tests.support.provisions import provision
@@ -329,6 +330,48 @@ async def test_a_resend_takes_back_what_its_message_missed_before_the_merge(tmp_
 
         shown = ["K 5.0 corrected", "K 6.8 unknown outdated", "Ramipril active", "Warfarin stopped"]
         assert await facts_of_both(town) == shown
+
+
+async def add_file(town, mrn, content):
+    chart = await town.north.ehr.index.chart_of(f"{SYSTEM}|{mrn}")
+    await town.ingest(content, patient=SimpleNamespace(key=chart))
+
+
+@pytest.mark.slow
+async def test_an_imported_file_takes_back_what_the_retired_chart_states(tmp_path):
+    changes = oru(("K", 5.0, "C"), hour=14, person=SURVIVOR) + under_survivor("RDE^O11", "ORC|DC|1")
+    async with converting_town(tmp_path, **FEED) as town, town.reading_at_north():
+        town.town.vote_for_treatments()
+        await send(town, [BEFORE[0], oru(("K", 6.8, "F"), person=IDA), BEFORE[2], ADMISSION, MERGE])
+
+        await add_file(town, "9124", changes)
+
+        shown = ["K 5.0 corrected", "K 6.8 unknown outdated", "Ramipril active", "Warfarin stopped"]
+        assert await facts_of_both(town) == shown
+
+
+def summary(mrn, day, **results):
+    entries = (
+        f'<observation><id root="2.999.8" extension="{test}"/><code displayName="{test}" code="{test}"/>'
+        f'<statusCode code="completed"/><value xsi:type="PQ" value="{value}" unit="mmol/L"/></observation>'
+        for test, value in results.items()
+    )
+    panel = "".join(f"<component>{each}</component>" for each in entries)
+    return ccd(("30954-2", f"<organizer>{panel}</organizer>"), own_id=day, day=day).replace(b"4711", mrn.encode())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("day", "retired"), [("20260302", "K 6.8 unknown outdated"), ("20260228", "K 6.8 final")])
+async def test_only_a_later_summary_makes_the_retired_charts_changed_entry_outdated(tmp_path, day, retired):
+    async with converting_town(tmp_path, **FEED) as town, town.reading_at_north():
+        town.town.vote_for_treatments()
+        await send(town, [BEFORE[0], ADMISSION])
+        await add_file(town, "9123", summary("9123", "20260301", K=6.8, Na=140))
+        await send(town, [MERGE])
+
+        await add_file(town, "9124", summary("9124", day, K=5.1, Na=140))
+
+        assert await facts_of_both(town) == ["K 5.1 final", retired, "Na 140 final", "Na 140 final"]
 
 
 @pytest.mark.slow
