@@ -28,6 +28,7 @@ from typing import NamedTuple
 import msgspec
 
 from caretrace.text import EncodingError, decode_text
+from node.formats.analysis.bare_codes import find_bare_codes
 from node.formats.analysis.classification import classify_resource, coded_categories
 from node.formats.analysis.contents import starts_like_hl7v2
 from node.formats.analysis.isolated import AnalysisFailedError, call_isolated, is_large
@@ -125,6 +126,16 @@ def categories_of_facts(conversions: Iterable[Conversion]) -> set[str]:
     resources = (fact.resource for each in conversions for fact in each.facts if fact.has_content)
     categories = {name for each in resources for name in categories_for_original(each, coded_categories(each))}
     return categories - {*WRAPPING_CATEGORIES, "genetics"}
+
+
+def bare_codes_of_facts(
+    content: bytes, parsed: ParsedOriginal | None, settings: ConversionSettings
+) -> tuple[tuple[str, str], ...]:
+    """Return what ``find_bare_codes`` will find in an original's facts. A study has none. This blocks."""
+    if parsed is None and may_have_studies(content):
+        return ()
+    conversions = parsed.conversions if parsed else convert_cda_or_hl7v2(content, settings)
+    return find_bare_codes(fact.resource for each in conversions for fact in each.facts if fact.has_content)
 
 
 def is_original_file(resource: Json) -> bool:

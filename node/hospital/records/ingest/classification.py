@@ -88,6 +88,7 @@ def with_doubts(
     resource: dict[str, Any] | None,
     found: Classification | None,
     settings: ConversionSettings,
+    codes_of_facts: Iterable[tuple[str, str]] = (),
 ) -> RecordMetadata:
     """Add the labels that a record's local codes stand for, and the causes of doubt. A picture has no ``resource``."""
     meant = {code: settings.label_of_code(code) for code in (found.local_labels if found else ())}
@@ -100,13 +101,14 @@ def with_doubts(
     if GENETICS in topics:
         categories = sort_strictest_first((*categories, GENETICS))
     doubts = [code for code, label in meant.items() if not label]
-    # A message has the codes of its converted facts. ``HeldRecords.doubts_about`` says how long its own scan counts.
+    # A message's codes are those of its facts. ``HeldRecords.doubts_about`` says how long an original's causes count.
     is_message = isinstance(data := (resource or {}).get("data"), bytes) and starts_like_hl7v2(data)
+    label_of = settings.label_of_clinical_code
+    unknown = [(system, code) for system, code in bare_codes if not (is_message or label_of(code))]
+    unknown += [(system, code) for system, code in codes_of_facts if label_of(code) not in NOT_STRICT]
     # Whoever rules out a topic has looked at the record.
-    if not (is_message or metadata.not_about):
-        doubts += [
-            cause_of_code(system, code) for system, code in bare_codes if not settings.label_of_clinical_code(code)
-        ]
+    if not metadata.not_about:
+        doubts += (cause_of_code(*each) for each in unknown)
     if not metadata.not_about and (found is None or UNREAD in found.guesses):
         doubts.append(SCAN)
     return replace(metadata, categories=categories, sensitivities=(*labels,), doubts=(*doubts,))

@@ -57,7 +57,7 @@ from node.formats.analysis.isolated import IN_NODE_BYTES_MAX, LargeResource, ana
 from node.formats.analysis.large_files import LargeFileOutline
 from node.formats.analysis.node_warnings import SIGNATURE_REMOVED
 from node.formats.conversion.dicom_studies import has_studies
-from node.formats.conversion.originals import find_encoding_fault, is_convertible, parse_original
+from node.formats.conversion.originals import bare_codes_of_facts, find_encoding_fault, is_convertible, parse_original
 from node.formats.conversion.settings import NO_SETTINGS, ConversionSettings
 from node.formats.fhir.elements import URI_SYSTEM
 from node.formats.fhir.file_formats import (
@@ -651,7 +651,7 @@ class IngestService:
             metadata = replace(metadata, categories=self._components.uploads.complete_metadata(metadata).categories)
         version = version_in_force(self._components.ledger.state)
         filed, found = await in_thread(classify_with_metadata, resource, metadata, self._components.wall_ms(), version)
-        filed = with_doubts(filed, resource, found, settings)
+        filed = with_doubts(filed, resource, found, settings, delivery.codes_of_facts)
         if found.is_withdrawn and metadata.amends is None:
             raise _error_of_withdrawal()
         _require_few_labels(filed)
@@ -727,6 +727,7 @@ def _parsed(entry: IngestEntry, settings: ConversionSettings = NO_SETTINGS) -> I
     metadata = delivery.about
     if entry.converts and converts:
         metadata = _as_original(metadata)
+        delivery = changed(delivery, codes_of_facts=bare_codes_of_facts(delivery.content, original, settings))
     elif resource and _may_label_allergies(facts) and _stated_labels(metadata) - {*security_labels(resource)}:
         metadata = replace(metadata, role=ConversionRoleFlags.LABELLED)  # Its content would not show that later.
     return changed(delivery, resource=resource, facts=_with_source(facts, delivery), about=metadata, original=original)

@@ -1,5 +1,6 @@
 """North cannot tell whether it may share something of Ada's. South has admitted her, and reads by the treatment."""
 
+import json
 from base64 import b64encode
 
 import pytest
@@ -29,7 +30,7 @@ from node.ledger.contracts.record_state import require_record
 from node.settings.config import EhrSettings
 from tests.support import signing_clients
 from tests.support.api_server import services_of
-from tests.support.clinical_files import ccd, cda_allergy
+from tests.support.clinical_files import ccd, cda_allergy, hl7_message
 from tests.support.governance_ledger import vote_out
 from tests.support.hospitals import content_of, erasures_of
 from tests.support.provisions import provision
@@ -339,13 +340,16 @@ async def test_a_scan_is_withheld_while_she_hides_a_topic_until_somebody_has_che
     assert (await readable(south, scan), await north.tasks()) == ([True], [])
 
 
-async def add_message_with_a_scan(north, ada, *segments):
-    scan = f"OBX|2|ED|SC^Outside letter||^image^png^Base64^{b64encode(PICTURE).decode()}||||||F"
+async def add_original(north, ada, content):
     about = RecordMetadata(patient=ada.key, categories=())
-    content = "\r".join((*segments, scan)).encode()
     item = IngestItem(content=content, resource=None, facts=NO_IDENTITY_KEYS, about=about, is_unclassified=True)
     await IngestService(north.node.ingest_components).ingest([IngestEntry(item, IMPORT, converts=True)])
     return next(iter_chart_versions(north.region.chain.kept.state, ada.key))
+
+
+async def add_message_with_a_scan(north, ada, *segments):
+    scan = f"OBX|2|ED|SC^Outside letter||^image^png^Base64^{b64encode(PICTURE).decode()}||||||F"
+    return await add_original(north, ada, "\r".join((*segments, scan)).encode())
 
 
 LETTER = (
@@ -527,24 +531,51 @@ async def test_a_bare_code_is_withheld_despite_a_consent_until_the_operator_labe
     assert "clinical_codes_unknown" not in await conditions_of(north)
 
 
-async def add_letter_with_a_bare_code(north, ada, own_id="1"):
+def summary_with_a_bare_code(own_id="1"):
     value = '<value xsi:type="CD" code="86406008" codeSystem="2.16.840.1.113883.6.96"/>'
     observation = f'<observation moodCode="EVN"><id root="p{own_id}"/>{value}</observation>'
-    content = ccd(
+    return ccd(
         ("11450-4", f'<act><entryRelationship typeCode="SUBJ">{observation}</entryRelationship></act>'), own_id=own_id
     )
-    about = RecordMetadata(patient=ada.key, categories=())
-    item = IngestItem(content=content, resource=None, facts=NO_IDENTITY_KEYS, about=about, is_unclassified=True)
-    await IngestService(north.node.ingest_components).ingest([IngestEntry(item, IMPORT, converts=True)])
-    letter = next(iter_chart_versions(north.region.chain.kept.state, ada.key))
+
+
+async def add_letter_with_a_bare_code(north, ada, own_id="1"):
+    letter = await add_original(north, ada, summary_with_a_bare_code(own_id))
     await convert_stored(north)
     return letter
 
 
-@pytest.mark.parametrize(("label", "is_readable"), [("N", True), ("HIV", False)])
+def wrapped(content):
+    attachment = {"contentType": "application/xml", "data": b64encode(content).decode()}
+    resource = {"resourceType": "DocumentReference", "status": "current", "content": [{"attachment": attachment}]}
+    return json.dumps(resource).encode()
+
+
+ORIGINALS_WITH_A_BARE_CODE = {
+    "C-CDA": summary_with_a_bare_code(),
+    "C-CDA in a DocumentReference": wrapped(summary_with_a_bare_code()),
+    "HL7 v2": hl7_message("ADT^A08", "DG1|1||86406008^^SCT", person="101"),
+}
+
+
+@pytest.mark.parametrize(("label", "is_readable"), [("", False), ("HIV", False), ("N", True)])
+@pytest.mark.parametrize("content", ORIGINALS_WITH_A_BARE_CODE.values(), ids=ORIGINALS_WITH_A_BARE_CODE)
+@in_region
+async def test_a_bare_code_withholds_its_original_before_its_conversion(north, south, content, label, is_readable):
+    ada = await admit(north, south, sensitive_tests={"86406008": label} if label else {})
+    original = await add_original(north, ada, content)
+    assert await readable(north, original) == [True]
+
+    await north.keep_private(ada)
+
+    assert await readable(north, original) == [is_readable]
+
+
+@pytest.mark.parametrize(("label", "is_readable"), [("N", True), ("PSY", True), ("HIV", False)])
 @in_region
 async def test_a_bare_code_withholds_its_original_too(north, south, label, is_readable):
     ada = await admit(north, south)
+    north.region.chain.grant(ada, provision(members=("south",), purposes=("TREAT",)))
     letter = await add_letter_with_a_bare_code(north, ada)
     assert await readable(south, letter) == [True]
     await north.keep_private(ada)
