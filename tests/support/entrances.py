@@ -223,10 +223,14 @@ class Entrances:
 
 
 @asynccontextmanager
-async def entrances_of(site: Site, *, is_live: bool = True, **settings: Any) -> AsyncIterator[Entrances]:
+async def entrances_of(
+    site: Site, *, is_live: bool = True, stores: tuple[str, ...] = (), **settings: Any
+) -> AsyncIterator[Entrances]:
     """Start a hospital with an EHR and a feed, or with only files, and serve its own socket."""
     live = {"fhir": site.ehr.base, "searches": (ALLERGY, "Consent?directives")} if is_live else {}
-    source = EhrSettings(mllp_authority="NORTH", mllp_national_authority="NHS", fresh_seconds=3600, **live)
+    source = EhrSettings(
+        mllp_authority="NORTH", mllp_national_authority="NHS", mllp_store=stores, fresh_seconds=3600, **live
+    )
     site.start(source=source, **settings)
     if is_live:
         await site.gateway()  # It must begin before the socket, which ends first.

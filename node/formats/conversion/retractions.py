@@ -117,6 +117,8 @@ def _compare(
         yield Retraction(name, "withdrawn" if new.stage == ClinicalFactStatus.WITHDRAWN else "wrong-patient", *times)
     elif times < _times_of(old, stored) or not _is_changed(old, new):
         return
+    elif times == _times_of(old, stored) and withheld.format == "ccda":
+        return  # Unlike messages, documents arrive in no order.
     elif old.stay:
         yield Retraction(name, status, *times, end=new.resource.get("period", {}).get("end", ""))
     elif old.order:

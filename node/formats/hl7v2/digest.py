@@ -6,8 +6,6 @@ from node.formats.text_extraction import decode_stored
 
 _IGNORED = ("PID", "FHS", "BHS", "BTS", "FTS")
 
-MESSAGE_URN = "urn:caretrace:message:"
-
 
 def message_content_digest(message: bytes) -> str:
     """Hash what a message says. A resend may have another id and time, and a mended PID.
@@ -26,4 +24,4 @@ def message_content_digest(message: bytes) -> str:
 
 def message_name(message: bytes) -> str:
     """Return the name by which a resend finds a message's record."""
-    return f"{MESSAGE_URN}{message_content_digest(message)}"
+    return f"urn:caretrace:message:{message_content_digest(message)}"

@@ -28,7 +28,6 @@ from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX
 from node.formats.fhir.mrn import Mrn, is_resource_id, normalise_mrn
 from node.formats.fhir.patient_matching import merged_pairs, patient_identifiers_in, traits_of
 from node.formats.fhir.privacy_choices import choice_in_consent, past_time
-from node.formats.hl7v2.digest import MESSAGE_URN
 from node.formats.hl7v2.events import Hl7Event, Hl7Identifier, Hl7Patient, parse_hl7_event, salvage_patients
 from node.hospital.ehr.hl7.adt import AdtHandler
 from node.hospital.ehr.hl7.errors import Hl7MessageError
@@ -49,6 +48,7 @@ from node.hospital.ehr.statements.service import StatementService, Subject
 from node.hospital.member.context import MemberContext
 from node.hospital.member.stored_records import StoredRecordWorker, declare_progress
 from node.hospital.member.threads import in_thread
+from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.planner import IngestError, IngestErrorKind
 from node.hospital.records.ingest.request import EHR_SYSTEM, IngestComponents
 from node.ledger.contracts.entries import MEMBERS, member_and_predecessors
@@ -301,9 +301,7 @@ class StoredFileWorker(StoredRecordWorker):
         known = self._components.fact_store.find(version)
         facts = known.facts if known else None
         if facts and (
-            facts.address.system == EHR_SYSTEM
-            or any(each.startswith(MESSAGE_URN) for each in facts.names)  # Only the feed names a message.
-            or not (facts.holds or facts.type in ("Bundle", "Patient", "Consent"))
+            facts.address.system == EHR_SYSTEM or not (facts.holds or facts.type in ("Bundle", "Patient", "Consent"))
         ):
             return []
         entry = require_record(self._context.state, version)
@@ -312,7 +310,11 @@ class StoredFileWorker(StoredRecordWorker):
             return []
         if held.blob_and_size_of(version, entry)[1] > RESOURCE_BYTES_MAX:
             return []
-        resource = read_or_defer(b"".join(held.content(version, entry)))
+        content = b"".join(held.content(version, entry))
+        resource = read_or_defer(content)
         reports = self._entrance.read(entry.patient, resource) if resource else []
         restricting = (each._replace(statements=[e for e in each.statements if e.restricts]) for each in reports)
-        return [each for each in restricting if each.statements]
+        found = [each for each in restricting if each.statements]
+        if found and IngestRecordLookup(self._components.fact_store, entry.patient).has_from_feed(content):
+            return []  # The feed has applied them, and may have ended them since.
+        return found

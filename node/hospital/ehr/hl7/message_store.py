@@ -52,7 +52,7 @@ from node.hospital.ehr.hl7.moved_visits import MovedVisits
 from node.hospital.ehr.hl7.repeats import AdtStatements, RepeatedAdtFilter, statements_in
 from node.hospital.ehr.hl7.unusable import UnusableMessage, name_without_files
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
-from node.hospital.ehr.identity.retired_charts import RetiredChartRetractor
+from node.hospital.ehr.identity.retired_charts import RetiredChartRetractor, may_take_back
 from node.hospital.ehr.progress import SyncStateStore
 from node.hospital.ehr.statements.service import StatementService
 from node.hospital.ehr.sync_problems import make_sync_problem
@@ -215,11 +215,9 @@ class Hl7MessageStore:
             if notice.kind == "ADT" and (chart := await self._index.chart_of(*mrns)):
                 await in_thread(self._repeats.reset, chart)
             raise (StayNotStoredError(error.code, str(error)) if is_only_stay else error) from None
-        # A withheld or resent message gets no conversion, which would do this. Nor may a wrong result wait for one.
-        is_due = outcome != "stored" or reports_wrong_patient(message)
-        if is_due and (chart := await self._index.chart_of(*patients[0][0])):
+        if any(map(may_take_back, clinical.conversions)) and (chart := await self._index.chart_of(*patients[0][0])):
             with _translate_conversion_errors():
-                await self._retired_charts.retract(chart, clinical.conversions, IMPORT)
+                await self._retired_charts.follow_message(chart, clinical.conversions)
         digest = self._data_keys.digest(clinical.name)
         if outcome == "withheld" and await self._may_open_later(mrns):
             await in_thread(self._discarded.add, mrns, digest, clinical.types)

@@ -4,8 +4,9 @@ A merge moves no record, so an original in the surviving chart may correct a res
 retired chart. That chart gets the original's retractions. The reverse would lose what a sender files again under the
 surviving MRN, and then deletes under the retired one.
 
-ADT messages and allergies take nothing back. They have no order number, so after a wrong merge they would change a
-stranger's facts.
+Only an original that is stored after the merge counts, and only against what was stored before it. So the result does
+not depend on when its job runs, or how often. ADT messages and allergies take nothing back: they have no order number,
+so after a wrong merge they would change a stranger's facts.
 """
 
 import dataclasses
@@ -19,10 +20,11 @@ from node.hospital.member.threads import in_thread
 from node.hospital.people.merged_charts import list_merged_charts
 from node.hospital.records.derivation.cache import ConversionCache
 from node.hospital.records.derivation.first_reports import takes_nothing_back
+from node.hospital.records.derivation.plan import UNREADABLE
 from node.hospital.records.derivation.planning.workspace import PlanningWorkspace
-from node.hospital.records.derivation.retractor import FactRetractor
+from node.hospital.records.derivation.retractor import Arrival, FactRetractor
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
-from node.hospital.records.ingest.request import IngestComponents
+from node.hospital.records.ingest.request import IMPORT, IngestComponents
 from node.ledger.contracts.record_state import load_versions, require_record
 
 
@@ -35,41 +37,61 @@ class RetiredChartRetractor:
         self._retractor = FactRetractor(components)
 
     async def follow_original(self, version: bytes) -> None:
-        """Apply what a stored original takes back, whichever way it came."""
-        chart = require_record(self._components.ledger.state, version).patient
-        if await in_thread(self._find_retired, chart, reads_only=True):
-            await self.retract(chart, *await in_thread(self._convert, chart, version))
+        """Apply what a stored original takes back, unless the feed has."""
+        state = self._components.ledger.state
+        first = load_versions(state, version)[0]
+        entry = require_record(state, first)
+        arrival = Arrival(entry.patient, entry.height)
+        if await in_thread(self._find_retired, arrival, reads_only=True):
+            await self._retract(arrival, *await in_thread(self._convert, entry.patient, first))
 
-    async def retract(self, survivor: bytes, conversions: Sequence[Conversion], system: str) -> None:
-        """Apply what these messages or documents of a sending ``system`` take back."""
-        retracting = [_without_allergies(each) for each in conversions if _may_take_back(each)]
+    async def follow_message(self, survivor: bytes, conversions: Sequence[Conversion]) -> None:
+        """Apply what the feed's current message takes back, also if it is withheld or resent."""
+        await self._retract(Arrival(survivor, self._components.ledger.head.height + 1), conversions, IMPORT)
+
+    async def _retract(self, arrival: Arrival, conversions: Sequence[Conversion], system: str) -> None:
+        retracting = [_without_allergies(each) for each in conversions if may_take_back(each)]
         if not retracting:
             return
-        for chart in await in_thread(self._find_retired, survivor, reads_only=True):
-            if not (await self._is_gone(survivor) or await self._is_gone(chart)):
+        for chart in await in_thread(self._find_retired, arrival, reads_only=True):
+            if not (await self._is_gone(arrival.survivor) or await self._is_gone(chart)):
                 for each in retracting:
-                    await self._retractor.retract(chart, each, system, survivor)
+                    await self._retractor.retract(chart, each, system, arrival)
 
-    def _find_retired(self, survivor: bytes) -> list[bytes]:
-        merged = list_merged_charts(self._index.store, self._index.person_of(survivor))
-        return [each.chart for each in merged if each.relation == "replaces"]
+    def _find_retired(self, arrival: Arrival) -> list[bytes]:
+        """A chart that was merged through a third one counts from the last merge of either."""
+        index = self._index
+        merged = list_merged_charts(index.store, index.person_of(arrival.survivor))
+
+        def merge_height_of(chart: bytes) -> int:
+            if link := index.relations.relations(chart).link_to(arrival.survivor):
+                return link.merge_height
+            links = (link for each in (chart, arrival.survivor) for link in index.relations.relations(each).graded)
+            return max(link.merge_height for link in links)
+
+        retired = (each.chart for each in merged if each.relation == "replaces")
+        return [chart for chart in retired if merge_height_of(chart) < arrival.height]
 
     async def _is_gone(self, chart: bytes) -> bool:
         store = self._index.store
         return await store.registrar.is_gone(chart, await in_thread(store.mrns_of, chart))
 
-    def _convert(self, chart: bytes, version: bytes) -> tuple[list[Conversion], str]:
-        """Return the conversions and the system of an original. A withdrawn or erased one has none."""
+    def _convert(self, chart: bytes, first: bytes) -> tuple[list[Conversion], str]:
+        """Return the conversions and the system of a file. A withdrawn, erased or damaged one has none."""
         components = self._components
         settings = components.held.conversion_settings
-        first = load_versions(components.ledger.state, version)[0]
         records = IngestRecordLookup(components.fact_store, chart)
         workspace = PlanningWorkspace(components, records, first, ConversionCache(None, settings))
-        content, system = workspace.read_original(workspace.newest)
-        return convert_cda_or_hl7v2(content, settings) if content else [], system
+        try:
+            content, system = workspace.read_original(workspace.newest)
+        except UNREADABLE:
+            return [], ""  # Its conversion has reported that.
+        is_file = content and not records.has_from_feed(content)
+        return convert_cda_or_hl7v2(content, settings) if is_file else [], system
 
 
-def _may_take_back(conversion: Conversion) -> bool:
+def may_take_back(conversion: Conversion) -> bool:
+    """Tell whether a message or a document can change a retired chart."""
     is_current = conversion.format in ("ccda", "hl7v2") and not conversion.is_superseded
     return is_current and conversion.message_type != "ADT" and not takes_nothing_back(conversion)
 

@@ -564,7 +564,8 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
             if self.on_converted and RECORDS.get(self._context.state, version):
                 await self.on_converted(version)
         except UNREADABLE as error:
-            log.error("record %s changes no merged chart; see caretrace vault verify: %s", version.hex(), error)
+            log.error("record %s waits for a merged chart; see caretrace vault verify: %s", version.hex(), error)
+            return False
         except (IngestError, UploadError, LabelKeyUnavailableError) as error:
             log.warning("record %s changes its merged charts later: %s", version.hex(), error.code)
             return False

@@ -3,12 +3,13 @@
 During an opt-out, or without a consent, the node stores no new message. But readers must not go on seeing a result that
 it withdraws, or a medicine that it stops. Such a change is a *retraction*. It is stored in the row of the original that
 states the fact, and ``planner`` applies it each time that it converts that original. The message itself is the
-parameter ``withheld``. After a merge, a retired chart gets the retractions of its ``survivor``'s originals too.
+parameter ``withheld``. After a merge, a retired chart gets the retractions of its survivor's originals too.
 """
 
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import takewhile
+from typing import NamedTuple
 
 from node.formats.conversion.facts import Conversion, OrderEvent
 from node.formats.conversion.originals import convert_cda_or_hl7v2, possible_former_names
@@ -34,6 +35,13 @@ from node.ledger.contracts.record_state import load_versions, require_record
 _CHARTS_MAX = 4096
 
 
+class Arrival(NamedTuple):
+    """The chart in which an original has arrived after a merge, and the height from which the ledger has it."""
+
+    survivor: bytes
+    height: int
+
+
 class FactRetractor:
     """Stores retractions with the originals that they concern, and converts those again."""
 
@@ -42,7 +50,7 @@ class FactRetractor:
         self._table = DerivationTable(components.fact_store.data_keys)
         self._converted_up_to = BoundedCache[bytes, bytes](_CHARTS_MAX)
 
-    async def retract(self, chart: bytes, withheld: Conversion, system: str, survivor: bytes | None = None) -> None:
+    async def retract(self, chart: bytes, withheld: Conversion, system: str, arrival: Arrival | None = None) -> None:
         """Wait until the chart shows a message's retractions. Raises the errors of ``RecordConverter.convert``."""
         converter = RecordConverter(self._components)
         newest = next(iter_chart_versions(self._components.ledger.state, chart), b"")
@@ -51,7 +59,7 @@ class FactRetractor:
                 await converter.convert(original)
         self._converted_up_to.put(chart, newest)
         async with self._components.patient_locks.converting(chart):
-            originals = await in_thread(self._store_retractions, withheld, chart, system, survivor)
+            originals = await in_thread(self._store_retractions, withheld, chart, system, arrival)
         for original in originals:
             await converter.convert(original)
 
@@ -69,14 +77,16 @@ class FactRetractor:
         return unconverted[::-1]
 
     def _store_retractions(
-        self, withheld: Conversion, chart: bytes, system: str, survivor: bytes | None
+        self, withheld: Conversion, chart: bytes, system: str, arrival: Arrival | None
     ) -> list[bytes]:
         """Return the originals that have some, also if an interrupted attempt has stored them."""
         originals = list[bytes]()
         scope = fact_id_scope(chart, system)
-        survivors_scope = fact_id_scope(survivor, system) if survivor else None
+        survivors_scope = fact_id_scope(arrival.survivor, system) if arrival else None
         for version in sorted({*self._find_candidates(withheld, scope), *self._find_results(chart, withheld)}):
             first = load_versions(self._components.ledger.state, version)[0]
+            if arrival and require_record(self._components.ledger.state, first).height > arrival.height:
+                continue
             row = self._table.find_original(first)
             if row is None or not (found := {*self._find_retractions(version, withheld, scope, survivors_scope)}):
                 continue

@@ -14,8 +14,10 @@ from functools import cached_property, lru_cache
 
 from caretrace.protocol.codes import HIDDEN_LABEL
 from caretrace.protocol.ids import IdKind
+from node.formats.analysis.contents import starts_like_hl7v2
 from node.formats.analysis.identity_keys import DeduplicationKeys, format_identifier_queries, to_relative_reference
 from node.formats.analysis.sensitive_topics import GENETICS
+from node.formats.hl7v2.digest import message_name
 from node.hospital.records.ingest.classification import RecordLabels, RuledOutLabelStore
 from node.hospital.records.ingest.fact_store import DeduplicationFactStore
 from node.hospital.records.labels.tags import decode_label_tags, has_unreadable_labels
@@ -151,6 +153,10 @@ class IngestRecordLookup:
     def is_registered(self, record: str) -> bool:
         """Tell whether the ledger has a stored record."""
         return RECORDS.get(self._state, IdKind.RECORD.parse(record)) is not None
+
+    def has_from_feed(self, content: bytes) -> bool:
+        """Tell whether the feed has stored this HL7 v2 message. No other entrance gives a message its name."""
+        return starts_like_hl7v2(content) and bool(self.named(message_name(content)))
 
     def named(self, name: str, system: str = "") -> str:
         """Return the record that a reference names; empty if there is none. Records of ``system`` come first."""

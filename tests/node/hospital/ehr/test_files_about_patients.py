@@ -420,20 +420,23 @@ async def test_importing_files_again_changes_no_patient_and_makes_no_task(north,
 
 @in_region
 async def test_after_an_upgrade_a_stored_files_refusal_pauses_and_nothing_else_is_applied(north):
-    async with entrances_of(north) as way:
+    async with entrances_of(north, stores=("ADT",)) as way:
         stored = {"101": ("http hl7", REFUSAL), "102": ("http fhir", PROTECTED), "103": ("http hl7", DEAD)}
         with patch.object(FileEntrance, "take_file", return_value=[]):
             for mrn, (entrance, said) in stored.items():
                 await register(north, mrn)
                 await way.send(entrance, mrn, said)
-        # The feed's own message is stored too. It has had its effect, which the feed has ended since.
+        # The feed's own messages are stored too. They have had their effects, which the feed has ended since.
         await register(north, "104")
         await way.send("feed", "104", Said(segments=(*REFUSAL.segments, "AL1|1|DA|^Latex")))
         await way.send("feed", "104", PERMISSION)
+        await register(north, "105")
+        await way.send("feed", "105", Said(segments=(*PROTECTED.segments, "AL1|1|DA|^Latex")))
+        await way.send("feed", "105", UNPROTECTED)
 
         await north.node.ehr.stored_files.step()
 
-        assert [each for each in (*stored, "104") if is_paused(north, each)] == ["101", "102"]
+        assert [each for each in (*stored, "104", "105") if is_paused(north, each)] == ["101", "102"]
         assert not any(is_closed(north, each) or is_dead(north, each) for each in stored)
         assert await way.tasks("103") == []
 

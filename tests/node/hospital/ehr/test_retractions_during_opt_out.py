@@ -13,6 +13,7 @@ from node.formats.conversion.retractions import OUTDATED_NOTE
 from node.hospital.records.derivation import retractor
 from node.hospital.records.derivation.converter import RecordConverter
 from node.hospital.records.store.derivation_table import iter_chart_versions
+from node.hospital.vault.errors import BlobDamagedError
 from node.settings.config import CONVERTED_MESSAGES
 from tests.support.clinical_files import ccd, hl7_message, oru
 from tests.support.converting_town import converting_town
@@ -334,7 +335,7 @@ async def test_a_resend_takes_back_what_its_message_missed_before_the_merge(tmp_
 
 async def add_file(town, mrn, content):
     chart = await town.north.ehr.index.chart_of(f"{SYSTEM}|{mrn}")
-    await town.ingest(content, patient=SimpleNamespace(key=chart))
+    return await town.ingest(content, patient=SimpleNamespace(key=chart))
 
 
 @pytest.mark.slow
@@ -350,6 +351,54 @@ async def test_an_imported_file_takes_back_what_the_retired_chart_states(tmp_pat
         assert await facts_of_both(town) == shown
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("merge_comes", ["last", "first"])
+async def test_a_repeated_job_does_not_withdraw_what_was_filed_again_under_the_retired_mrn(tmp_path, merge_comes):
+    async with converting_town(tmp_path, **FEED) as town, town.reading_at_north():
+        town.town.vote_for_treatments()
+        await send(town, [BEFORE[0], ADMISSION, *[MERGE] * (merge_comes == "first")])
+        wrong = await add_file(town, "9124", oru(("K", 6.8, "W"), person=SURVIVOR))
+        await send(town, [oru(("K", 6.8, "F"), person=IDA, sent="20260301130000"), *[MERGE] * (merge_comes == "last")])
+
+        town.north.conversions.enqueue(wrong)
+        await town.settle()
+
+        assert await facts_of_both(town) == ["K 6.8 final"]
+
+
+@pytest.mark.slow
+async def test_a_file_from_before_the_merge_takes_nothing_back_when_its_job_runs_again(tmp_path):
+    async with converting_town(tmp_path, **FEED) as town, town.reading_at_north():
+        town.town.vote_for_treatments()
+        await send(town, [BEFORE[0], BEFORE[2], ADMISSION])
+        stop = await add_file(town, "9124", under_survivor("RDE^O11", "ORC|DC|1"))
+        await send(town, [MERGE])
+
+        town.north.conversions.enqueue(stop)
+        await town.settle()
+
+        assert await facts_of_both(town) == ["Ramipril active", "Warfarin active"]
+
+
+@pytest.mark.slow
+async def test_an_imported_stop_waits_while_the_retired_charts_prescription_is_damaged(tmp_path, monkeypatch):
+    def damaged(*_):
+        raise BlobDamagedError("a bad sector")
+
+    async with converting_town(tmp_path, **FEED) as town, town.reading_at_north():
+        town.town.vote_for_treatments()
+        await send(town, [BEFORE[0], BEFORE[2], ADMISSION, MERGE])
+        with monkeypatch.context() as patch:
+            patch.setattr(retractor, "convert_cda_or_hl7v2", damaged)
+            stop = await add_file(town, "9124", under_survivor("RDE^O11", "ORC|DC|1"))
+        assert stop in town.north.conversions.pending
+
+        town.north.conversions.enqueue(stop)
+        await town.settle()
+
+        assert await facts_of_both(town) == ["Ramipril active", "Warfarin stopped"]
+
+
 def summary(mrn, day, **results):
     entries = (
         f'<observation><id root="2.999.8" extension="{test}"/><code displayName="{test}" code="{test}"/>'
@@ -361,7 +410,10 @@ def summary(mrn, day, **results):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("day", "retired"), [("20260302", "K 6.8 unknown outdated"), ("20260228", "K 6.8 final")])
+@pytest.mark.parametrize(
+    ("day", "retired"),
+    [("20260302", "K 6.8 unknown outdated"), ("20260301", "K 6.8 final"), ("20260228", "K 6.8 final")],
+)
 async def test_only_a_later_summary_makes_the_retired_charts_changed_entry_outdated(tmp_path, day, retired):
     async with converting_town(tmp_path, **FEED) as town, town.reading_at_north():
         town.town.vote_for_treatments()
