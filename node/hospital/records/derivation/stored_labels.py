@@ -20,7 +20,7 @@ from node.hospital.records.ingest.uploads import RecordMetadata, UploadError, ca
 from node.hospital.records.labels.service import LabelKeyUnavailableError
 from node.hospital.records.labels.tags import decode_label_tags
 from node.hospital.records.store.derivation_table import ConversionRoleFlags
-from node.hospital.records.store.doubts import SCAN, VERY_RESTRICTED, named_codes_among
+from node.hospital.records.store.doubts import SCAN, VERY_RESTRICTED, named_codes_among, unknown_codes_among
 from node.hospital.records.store.held_records import find_label_key
 from node.ledger.contracts.entries import RecordEntry
 from node.ledger.contracts.record_state import load_versions, require_record
@@ -99,7 +99,13 @@ def _find_missing(components: IngestComponents, version: bytes) -> RecordMetadat
             return RecordMetadata(patient=entry.patient, categories=right.categories, sensitivities=right.sensitivities)
     settings = held.conversion_settings
     topics = labels | {*(review.stored.categories if review else ())}
-    named = named_codes_among(held.doubts.of_record(version), settings, topics)
+    causes = held.doubts.of_record(version)
+    # No conversion gives a fact the label that the operator has set for its unknown code since.
+    meant = settings.labels_of_tests(code for _, code in unknown_codes_among(causes).values())
+    if review and is_derived and not review.is_withdrawn and meant - topics - NOT_STRICT:
+        stored = RecordMetadata(patient=entry.patient, categories=review.stored.categories, sensitivities=(*labels,))
+        return with_labels(stored, meant)
+    named = named_codes_among(causes, settings, topics)
     held.doubts.settle(version, named | (settings.codes_that_mean(labels) - {VERY_RESTRICTED}))
     return None
 
