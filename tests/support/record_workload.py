@@ -77,7 +77,8 @@ class Clinic:
     def _try(self, *arguments: str) -> dict[str, Any] | None:
         """The answer of a command; None if it failed in a way that passes."""
         done = self._network.run(*arguments, "--json")
-        if done.returncode in PASSING:
+        # The read that a custodian is serving when its key is replaced must be repeated too.
+        if done.returncode in PASSING or "the custodian's key was just replaced" in done.stderr:
             return None
         assert done.returncode == Exit.OK, f"{arguments}: exit {done.returncode}: {done.stdout}{done.stderr}"
         answer: dict[str, Any] = json.loads(done.stdout)

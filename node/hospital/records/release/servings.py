@@ -112,7 +112,14 @@ class ServingRecorder:
 
     async def commit(self, payload: Value) -> None:
         """Record on the ledger that something is served. The contract checks the permit again."""
-        outcome = await self.commit_envelope(self._signed(payload))
+        try:
+            outcome = await self.commit_envelope(self._signed(payload))
+        except ReleaseRefusedError as error:
+            if error.code != "tx.payer_unbound":
+                raise
+            # That code would tell the reader to replace their own key.
+            detail = "the custodian's key was just replaced; try again when its node has restarted"
+            raise ReleaseRefusedError("access.not_served", detail) from None
         # "Already served" is fine: this node served it before, but stopped before it saw the commit.
         if outcome.code not in ("ok", "access.already_served"):
             raise ReleaseRefusedError(outcome.code, "the ledger refused to serve this access")

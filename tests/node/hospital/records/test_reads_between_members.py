@@ -153,7 +153,12 @@ async def test_a_serving_that_is_not_committed_in_time_gives_no_key(
     assert await refusal_of(hospitals.south, access) == "access.not_served"
 
 
-async def test_a_serving_that_no_block_takes_is_told_by_its_reason(hospitals: Hospitals) -> None:
+@pytest.mark.parametrize(
+    ("reason", "told"), [("access.denied_too_often",) * 2, ("tx.payer_unbound", "access.not_served")]
+)
+async def test_a_serving_that_no_block_takes_is_told_by_its_reason(
+    hospitals: Hospitals, reason: str, told: str
+) -> None:
     access = hospitals.permit()
     pool = Mempool()
     hospitals.chain.is_holding = True
@@ -170,9 +175,9 @@ async def test_a_serving_that_no_block_takes_is_told_by_its_reason(hospitals: Ho
             await all_is_done()
             (serving,) = hospitals.chain.held
             pool.add(serving)
-            pool.drop([(serving, "access.denied_too_often")])
+            pool.drop([(serving, reason)])
 
-    assert codes == ["access.denied_too_often"]
+    assert codes == [told]
 
 
 async def test_a_custodian_that_lags_waits_for_the_block_of_the_permit(hospitals: Hospitals) -> None:
