@@ -134,7 +134,10 @@ def bare_codes_of_facts(
     """Return what ``find_bare_codes`` will find in an original's facts. A study has none. This blocks."""
     if parsed is None and may_have_studies(content):
         return ()
-    conversions = parsed.conversions if parsed else convert_cda_or_hl7v2(content, settings)
+    try:
+        conversions = parsed.conversions if parsed else convert_cda_or_hl7v2(content, settings)
+    except Exception:  # noqa: BLE001 - as in ``parse_original``
+        return ()
     return find_bare_codes(fact.resource for each in conversions for fact in each.facts if fact.has_content)
 
 

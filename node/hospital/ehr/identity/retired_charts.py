@@ -4,9 +4,9 @@ A merge moves no record, so an original in the surviving chart may correct a res
 retired chart. That chart gets the original's retractions. The reverse would lose what a sender files again under the
 surviving MRN, and then deletes under the retired one.
 
-Only an original that is stored after the merge counts, and only against what was stored before it. So the result does
-not depend on when its job runs, or how often. ADT messages and allergies take nothing back: they have no order number,
-so after a wrong merge they would change a stranger's facts.
+A file's job may run late, or again. So a file counts only against what was stored before it, and not if it is known to
+be older than the merge. ADT messages and allergies take nothing back: they have no order number, so after a wrong merge
+they would change a stranger's facts.
 """
 
 import dataclasses
@@ -59,18 +59,14 @@ class RetiredChartRetractor:
                     await self._retractor.retract(chart, each, system, arrival)
 
     def _find_retired(self, arrival: Arrival) -> list[bytes]:
-        """A chart that was merged through a third one counts from the last merge of either."""
         index = self._index
         merged = list_merged_charts(index.store, index.person_of(arrival.survivor))
-
-        def merge_height_of(chart: bytes) -> int:
-            if link := index.relations.relations(chart).link_to(arrival.survivor):
-                return link.merge_height
-            links = (link for each in (chart, arrival.survivor) for link in index.relations.relations(each).graded)
-            return max(link.merge_height for link in links)
-
         retired = (each.chart for each in merged if each.relation == "replaces")
-        return [chart for chart in retired if merge_height_of(chart) < arrival.height]
+        return [
+            chart
+            for chart in retired
+            if all(link.merge_height < arrival.height for link in index.relations.relations(chart).graded)
+        ]
 
     async def _is_gone(self, chart: bytes) -> bool:
         store = self._index.store

@@ -52,16 +52,20 @@ class FactRetractor:
 
     async def retract(self, chart: bytes, withheld: Conversion, system: str, arrival: Arrival | None = None) -> None:
         """Wait until the chart shows a message's retractions. Raises the errors of ``RecordConverter.convert``."""
-        converter = RecordConverter(self._components)
-        newest = next(iter_chart_versions(self._components.ledger.state, chart), b"")
-        for original in await in_thread(self._find_unconverted, chart):
-            with suppress(*UNREADABLE):  # It states no fact, and the conversion worker reports its damage.
-                await converter.convert(original)
-        self._converted_up_to.put(chart, newest)
+        await self._convert_waiting(chart)
+        if arrival and withheld.order_events():  # ``_means_other_order`` reads the survivor's orders.
+            await self._convert_waiting(arrival.survivor)
         async with self._components.patient_locks.converting(chart):
             originals = await in_thread(self._store_retractions, withheld, chart, system, arrival)
         for original in originals:
-            await converter.convert(original)
+            await RecordConverter(self._components).convert(original)
+
+    async def _convert_waiting(self, chart: bytes) -> None:
+        newest = next(iter_chart_versions(self._components.ledger.state, chart), b"")
+        for original in await in_thread(self._find_unconverted, chart):
+            with suppress(*UNREADABLE):  # It states no fact, and the conversion worker reports its damage.
+                await RecordConverter(self._components).convert(original)
+        self._converted_up_to.put(chart, newest)
 
     def _find_unconverted(self, chart: bytes) -> list[bytes]:
         """Return the originals whose facts are not in the derivation table yet, the oldest first."""

@@ -18,11 +18,8 @@ from node.hospital.records.ingest.planner import IngestError, plan_label_propaga
 from node.hospital.records.ingest.request import IngestComponents
 from node.hospital.records.ingest.uploads import RecordMetadata, UploadError, causes_of_doubt
 from node.hospital.records.labels.service import LabelKeyUnavailableError
-from node.hospital.records.labels.tags import decode_label_tags
 from node.hospital.records.store.derivation_table import ConversionRoleFlags
 from node.hospital.records.store.doubts import SCAN, VERY_RESTRICTED, named_codes_among, unknown_codes_among
-from node.hospital.records.store.held_records import find_label_key
-from node.ledger.contracts.entries import RecordEntry
 from node.ledger.contracts.record_state import load_versions, require_record
 
 log = logging.getLogger("caretrace.custody")
@@ -37,7 +34,7 @@ def find_unlabelled(components: IngestComponents, version: bytes) -> Iterator[by
 def find_labelled_allergies(components: IngestComponents, version: bytes) -> Iterator[bytes]:
     """Yield a labelled original with allergies, which may lack their stand-in. This blocks."""
     entry = require_record(components.ledger.state, version)
-    if entry.tags and _labels_of(components, entry) - NOT_STRICT:
+    if components.held.labels_of(entry) - NOT_STRICT:
         row = components.held.derivations.find_original(load_versions(components.ledger.state, version)[0])
         if row and any(name.startswith("AllergyIntolerance/") for name in row.facts):
             yield version
@@ -82,7 +79,7 @@ def _find_missing(components: IngestComponents, version: bytes) -> RecordMetadat
     entry = require_record(components.ledger.state, version)
     if not (reviewer.is_current(version, entry) and held.data_keys.has(version)):
         return None
-    labels = _labels_of(components, entry)
+    labels = held.labels_of(entry)
     review = reviewer.review(version)
     picture = RecordMetadata(
         patient=entry.patient, categories=(), doubts=() if reviewer.denied.find(version) else (SCAN,)
@@ -118,8 +115,3 @@ def _labels_of_stays(components: IngestComponents, claim: bytes, resource: Json)
     record = store.first_of(claim)
     passed = propagate_labels({stay: chart.topics(stay) for stay in chart.follows(record)}, chart)
     return passed[record].all if record in passed else frozenset()
-
-
-def _labels_of(components: IngestComponents, entry: RecordEntry) -> set[str]:
-    key = find_label_key(components.held.data_keys, entry.patient) if entry.tags else None
-    return {label.code for label in decode_label_tags(entry.tags, key).values()}

@@ -727,9 +727,10 @@ def _parsed(entry: IngestEntry, settings: ConversionSettings = NO_SETTINGS) -> I
     metadata = delivery.about
     if entry.converts and converts:
         metadata = _as_original(metadata)
-        delivery = changed(delivery, codes_of_facts=bare_codes_of_facts(delivery.content, original, settings))
     elif resource and _may_label_allergies(facts) and _stated_labels(metadata) - {*security_labels(resource)}:
         metadata = replace(metadata, role=ConversionRoleFlags.LABELLED)  # Its content would not show that later.
+    if ConversionRoleFlags.ORIGINAL in metadata.role:
+        delivery = changed(delivery, codes_of_facts=bare_codes_of_facts(delivery.content, original, settings))
     return changed(delivery, resource=resource, facts=_with_source(facts, delivery), about=metadata, original=original)
 
 

@@ -26,7 +26,7 @@ from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.release.copies import COPY_SERVICE, DOUBTS_OFFSET, RecordCopyRequest
 from node.hospital.records.store.derivation_table import iter_chart_versions
 from node.ledger.contracts.entries import ACCESSES
-from node.ledger.contracts.record_state import require_record
+from node.ledger.contracts.record_state import load_versions, require_record
 from node.settings.config import EhrSettings
 from tests.support import signing_clients
 from tests.support.api_server import services_of
@@ -545,9 +545,9 @@ async def add_letter_with_a_bare_code(north, ada, own_id="1"):
     return letter
 
 
-def wrapped(content):
+def wrapped(content, status="current"):
     attachment = {"contentType": "application/xml", "data": b64encode(content).decode()}
-    resource = {"resourceType": "DocumentReference", "status": "current", "content": [{"attachment": attachment}]}
+    resource = {"resourceType": "DocumentReference", "status": status, "content": [{"attachment": attachment}]}
     return json.dumps(resource).encode()
 
 
@@ -586,6 +586,19 @@ async def test_a_bare_code_withholds_its_original_too(north, south, label, is_re
     later = await add_letter_with_a_bare_code(north, ada, "2")
 
     assert await readable(south, letter, later) == [is_readable] * 2
+
+
+@in_region
+async def test_a_replaced_summary_stays_withheld_because_no_fact_gives_it_the_label_of_its_code(north, south):
+    ada = await admit(north, south, sensitive_tests={"86406008": "HIV"})
+    await north.keep_private(ada)
+    allergy = f'<component><section><code code="48765-2"/><entry>{cda_allergy("Latex")}</entry></section></component>'
+    summary = summary_with_a_bare_code().replace(b"</structuredBody>", f"{allergy}</structuredBody>".encode())
+
+    replaced = await add_original(north, ada, wrapped(summary, "superseded"))
+    await convert_stored(north)
+
+    assert await readable(north, load_versions(north.node.context.state, replaced)[-1]) == [False]
 
 
 @in_region

@@ -3,6 +3,7 @@
 import re
 from functools import partial
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
@@ -320,6 +321,19 @@ async def test_a_stop_spares_the_merged_charts_other_medicine_with_the_same_orde
 
 
 @pytest.mark.slow
+async def test_a_stop_spares_that_medicine_also_while_the_survivors_order_awaits_its_conversion(tmp_path):
+    own = early("RDE^O11", "ORC|NW|1", "RXE||^Insulin|8||U", person=SURVIVOR)
+    async with converting_town(tmp_path, **FEED) as town, town.reading_at_north():
+        town.town.vote_for_treatments()
+        await send(town, [BEFORE[0], BEFORE[2], ADMISSION, MERGE])
+
+        with patch.object(town.north.conversions, "work_for", return_value=[]):
+            await send(town, [own, under_survivor("RDE^O11", "ORC|DC|1")])
+
+        assert await facts_of_both(town) == ["Insulin stopped", "Ramipril active", "Warfarin active"]
+
+
+@pytest.mark.slow
 async def test_a_resend_takes_back_what_its_message_missed_before_the_merge(tmp_path):
     changes = [oru(("K", 5.0, "C"), hour=14, person=SURVIVOR), under_survivor("RDE^O11", "ORC|DC|1")]
     async with converting_town(tmp_path, **FEED) as town, town.reading_at_north():
@@ -381,15 +395,11 @@ async def test_a_file_from_before_the_merge_takes_nothing_back_when_its_job_runs
 
 
 @pytest.mark.slow
-async def test_an_imported_stop_waits_while_the_retired_charts_prescription_is_damaged(tmp_path, monkeypatch):
-    def damaged(*_):
-        raise BlobDamagedError("a bad sector")
-
+async def test_an_imported_stop_waits_while_the_retired_charts_prescription_is_damaged(tmp_path):
     async with converting_town(tmp_path, **FEED) as town, town.reading_at_north():
         town.town.vote_for_treatments()
         await send(town, [BEFORE[0], BEFORE[2], ADMISSION, MERGE])
-        with monkeypatch.context() as patch:
-            patch.setattr(retractor, "convert_cda_or_hl7v2", damaged)
+        with patch.object(retractor, "convert_cda_or_hl7v2", side_effect=BlobDamagedError("a bad sector")):
             stop = await add_file(town, "9124", under_survivor("RDE^O11", "ORC|DC|1"))
         assert stop in town.north.conversions.pending
 
@@ -432,7 +442,7 @@ async def test_messages_after_a_merge_do_not_each_walk_through_the_other_chart(t
 
     def counting(state, chart):
         for version in iter_chart_versions(state, chart):
-            walked.append(version)
+            walked.append(chart)
             yield version
 
     async with converting_town(tmp_path, **FEED) as town:
@@ -441,4 +451,4 @@ async def test_messages_after_a_merge_do_not_each_walk_through_the_other_chart(t
 
         await send(town, [under_survivor("RDE^O11", "ORC|DC|9")])
 
-        assert len(walked) <= 2
+        assert walked.count(await town.north.ehr.index.chart_of(MRN)) <= 2
