@@ -105,7 +105,7 @@ def test_it_opens_a_view_although_its_token_refuses_so_long_a_statement(network)
         until(lambda: all(map(network.is_ready, NAMES)))
 
     read(network, network.add_record())
-    assert "bytes is not signed: the token north does not sign" in network.log("north")
+    until(lambda: "bytes is not signed: the token north does not sign" in network.log("north"))
     assert (network.place("north").pid, token_fault(network)) == (pid, "")
 
 

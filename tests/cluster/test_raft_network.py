@@ -76,7 +76,7 @@ def test_a_leader_that_is_stopped_hands_over(raft: RunningNetwork) -> None:
     others = [name for name in raft.names if name != leader]
 
     assert {raft.status(name)["primary"] for name in others} <= set(others)
-    assert "is now the leader" in raft.log(leader)
+    until(lambda: "is now the leader" in raft.log(leader))
     raft.start(leader)
 
 

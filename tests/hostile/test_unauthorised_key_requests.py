@@ -91,7 +91,7 @@ def both_withheld(bad: HostileValidator, member: HostileMember, permit: Permit) 
     assert isinstance(key, PeerRefusal)
     assert content.code == key.code
     line = f"withheld from {member.name}, who asked for access {permit.access.hex()}: {key.code}"
-    assert bad.network.log(CUSTODIAN).count(line) == 2
+    until(lambda: bad.network.log(CUSTODIAN).count(line) == 2)
     return key.code
 
 
@@ -206,4 +206,4 @@ def test_a_request_that_cannot_be_read_gets_nothing_and_is_logged(bad: HostileVa
 
     assert isinstance(answer, PeerRefusal)
     assert answer.code == "bytes.malformed"
-    assert bad.network.log(CUSTODIAN).count(line) == before + 1
+    until(lambda: bad.network.log(CUSTODIAN).count(line) == before + 1)

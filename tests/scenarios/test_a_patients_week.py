@@ -234,7 +234,7 @@ def see_the_officers_pages(desk: Browser) -> None:
     deeds = ("Read in an emergency", "Was refused", "treatment that the hospital has declared", "Lab results (2)")
     assert [each for each in deeds if each not in listed] == []
     desk.press("#check-logs")
-    assert SEALED.search(desk.see("#seals", "match its seals"))
+    assert SEALED.search(desk.see("#seals", "Verified as unchanged"))
     check(desk)
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.running_network import running_network
+from tests.support.running_network import running_network, until
 
 pytestmark = pytest.mark.cluster
 
@@ -37,5 +37,5 @@ def test_the_custodian_stays_up_names_the_bug_and_serves_the_next_request(tmp_pa
         assert "Observation" in second.stdout
         assert north.pid == pid
         assert "internal error in the response to custody." in network.run("status", "--node", "north").stdout
-        assert "KeyError: 'planted'" in network.log("north")
+        until(lambda: "KeyError: 'planted'" in network.log("north"))
         north.log_file.write_text("")  # Such a line fails every other test.
