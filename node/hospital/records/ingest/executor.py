@@ -136,8 +136,8 @@ class IngestExecutor:
         chart, wrong = await in_thread(find)
         if not wrong:
             return
-        # The ledger may yet refuse a replacement.
-        pending = {self._uploads.transaction_of(version) for record in documents for version in chart.ids(record)}
+        # The ledger may yet refuse a replacement. Each is looked up after the wait before it, which may have ended it.
+        pending = (self._uploads.transaction_of(version) for record in documents for version in chart.ids(record))
         for transaction in filter(None, pending):
             if not await self._components.commits.wait_for(transaction, COMMIT_S):
                 raise IngestError(IngestErrorKind.TIMED_OUT, "tx.not_committed", "the document is not registered yet")

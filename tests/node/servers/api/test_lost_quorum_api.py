@@ -6,6 +6,7 @@ import pytest
 
 from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.consent import Revoke
+from node.hospital.member.quorum import QuorumWatch
 from node.servers.api import ledger
 from tests.support.api_server import operating, services_of
 from tests.support.hospitals import BEN, PIA
@@ -59,3 +60,22 @@ async def test_only_the_side_that_has_signed_finds_a_pending_transaction(
 
     assert [each.status_code for each in answers] == [404, 200, 200]
     assert ["pending" in each.json() for each in answers] == [is_told] * 3
+
+
+async def test_a_commit_just_before_the_wait_of_an_emergencys_read_is_not_missed(chain, north, tmp_path, monkeypatch):
+    chain.enrol(BEN, "south")
+    read = chain.sign("access.request", RequestAccess(bytes(32), "ETREAT", case=bytes(32)), [BEN], "south")
+    chain.held = [read]
+    waited_in_vain = []
+
+    async def commit_first(_quorum, wait):
+        chain.order_held()
+        waited_in_vain.append(not await wait())
+        return True
+
+    monkeypatch.setattr(ledger, "QUORUM_EVERY_S", 0.01)
+    monkeypatch.setattr(QuorumWatch, "unless_outage", commit_first)
+    async with operating(services_of(north, chain), tmp_path / "s") as client:
+        receipt = await client.get(f"/v1/transactions/{read.id.hex()}/receipt?wait=60")
+
+    assert (receipt.status_code, waited_in_vain) == (200, [False])
