@@ -10,6 +10,7 @@ they would change a stranger's facts.
 """
 
 import dataclasses
+import math
 from collections.abc import Sequence
 
 from node.formats.conversion.facts import Conversion
@@ -59,14 +60,20 @@ class RetiredChartRetractor:
                     await self._retractor.retract(chart, each, system, arrival)
 
     def _find_retired(self, arrival: Arrival) -> list[bytes]:
-        index = self._index
-        merged = list_merged_charts(index.store, index.person_of(arrival.survivor))
-        retired = (each.chart for each in merged if each.relation == "replaces")
-        return [
-            chart
-            for chart in retired
-            if all(link.merge_height < arrival.height for link in index.relations.relations(chart).graded)
-        ]
+        """Leave out those whose merge is known to be later than an arrival."""
+        merged = list_merged_charts(self._index.store, self._index.person_of(arrival.survivor))
+        if not (retired := [each.chart for each in merged if each.relation == "replaces"]):
+            return []
+        later = self._merged_before(arrival.survivor, math.inf) - self._merged_before(arrival.survivor, arrival.height)
+        return [chart for chart in retired if chart not in later]
+
+    def _merged_before(self, chart: bytes, height: float) -> set[bytes]:
+        """Return the charts to which the EHR's merges below a height lead, also through others."""
+        reached = [chart]
+        for each in reached:  # The list grows while it is read.
+            links = self._index.relations.relations(each).graded
+            reached += {link.chart for link in links if 0 < link.merge_height < height}.difference(reached)
+        return {*reached}
 
     async def _is_gone(self, chart: bytes) -> bool:
         store = self._index.store

@@ -395,6 +395,24 @@ async def test_a_file_from_before_the_merge_takes_nothing_back_when_its_job_runs
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("file_comes", "status"), [("before", "active"), ("after", "stopped")])
+async def test_a_file_reaches_a_chart_through_a_third_one_only_after_both_merges(tmp_path, file_comes, status):
+    under_last = partial(late, person="9125||Holm^Ida||19800101")
+    last_merge = [under_last("ADT^A40", "MRG|9124")]
+    async with converting_town(tmp_path, **FEED) as town, town.reading_at_north():
+        town.town.vote_for_treatments()
+        await send(town, [BEFORE[0], BEFORE[2], ADMISSION, MERGE, under_last("ADT^A01", "PV1|1|I")])
+        await send(town, last_merge * (file_comes == "after"))
+        stop = await add_file(town, "9125", under_last("RDE^O11", "ORC|DC|1"))
+        await send(town, last_merge * (file_comes == "before"))
+
+        town.north.conversions.enqueue(stop)
+        await town.settle()
+
+        assert await facts_of_both(town) == ["Ramipril active", f"Warfarin {status}"]
+
+
+@pytest.mark.slow
 async def test_an_imported_stop_waits_while_the_retired_charts_prescription_is_damaged(tmp_path):
     async with converting_town(tmp_path, **FEED) as town, town.reading_at_north():
         town.town.vote_for_treatments()
