@@ -392,9 +392,8 @@ class Hl7MessageStore:
 
     async def apply_retractions(self, message: bytes, kind: str, chart: bytes, mrns: Sequence[str]) -> None:
         """Apply only what a message takes back. Raises like ``store_message``."""
-        if kind not in map(str.upper, self._settings.mllp_store) or await self._index.store.registrar.is_gone(
-            chart, mrns
-        ):
+        is_wanted = kind in map(str.upper, self._settings.mllp_store)
+        if not is_wanted or await self._index.store.registrar.is_gone(chart, mrns):
             return
         if clinical := await in_thread(self._convert, message, kind):
             await self._retract(clinical, chart)
