@@ -120,8 +120,13 @@ def _flatten(table: Mapping[str, str | Mapping[str, str]]) -> Iterator[tuple[tup
 
 
 def _format_entry(keys: Sequence[str], value: str) -> str:
-    """A string of JSON is one of TOML too."""
-    return f"{'.'.join(json.dumps(printable(each), ensure_ascii=False) for each in keys)} = {json.dumps(value)}"
+    return f"{'.'.join(map(_format_string, keys))} = {_format_string(value)}"
+
+
+def _format_string(text: str) -> str:
+    """Return a string of TOML. Invisible characters are escaped, so that they survive a terminal and a paste."""
+    escaped = json.dumps(text, ensure_ascii=False)
+    return "".join(each if each.isprintable() else f"\\U{ord(each):08X}" for each in escaped)
 
 
 def _format_comment(text: str) -> list[str]:

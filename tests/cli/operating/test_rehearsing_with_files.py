@@ -219,6 +219,17 @@ def test_the_settings_keep_the_present_entries_and_are_refused_until_they_are_co
     assert tomllib.loads(edited)["source"]["sender_encodings"] == {"ED": "cp850"}
 
 
+@pytest.mark.parametrize("name", ["F\u00ad17", "F\u200e17", "F\U000e004117"], ids=ascii)
+def test_a_pasted_name_with_an_invisible_character_names_its_form(folder, name):
+    sent = (message(form(name, "R"), person=f"{mrn}^^^NORTH^MR") for mrn in range(101, 106))
+    (folder / "week/all").write_bytes(b"".join(sent))
+    text = run(folder).stdout
+    pasted = SETTINGS + text[text.index("# Replace") :].replace('= "?"', '= "opt-in"')
+    (folder / "home/config.toml").write_text(pasted)
+
+    assert (pasted.isascii(), json.loads(run(folder, "--json").stdout)["settings"]) == (True, [])
+
+
 @pytest.mark.slow
 def test_memory_does_not_grow_with_the_messages_of_known_patients(tmp_path):
     def peak_with(count):
