@@ -159,8 +159,8 @@ Step = Literal["closed", "protected", "paused", "in doubt", "nothing"]
 """The scale of doubt, the strictest step first. ``release_policy`` says what each step does."""
 FormMeaning = Literal["opt-out", "opt-in", "unrelated", "closed", "protected"] | dict[str, Literal["opt-out", "opt-in"]]
 """What it means to sign a consent form, or what each of its values means; or what a flag of HL7 v2 means."""
-FLAG_NAME = re.compile(r"(?:PD1-12|PV2-22|ARV-3)(?: .*)?", re.IGNORECASE)
-"""Such a flag in ``source.consent_forms``: its field, and perhaps one value."""
+FLAG_NAME = re.compile(r"(?:(?!ADT)[A-Z0-9]{3} )?(?:PD1-12|PV2-22|ARV-3)(?: .*)?", re.IGNORECASE)
+"""Such a flag in ``source.consent_forms``: its message type unless that is ADT, its field, perhaps a value."""
 ValueMeaning = Literal["opt-out", "opt-in", "ignored"]
 """What one value on a consent form means."""
 _FormName = Annotated[str, msgspec.Meta(pattern=r"\A[^*\s_][^*]{0,199}\*?\Z")]

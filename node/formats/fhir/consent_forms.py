@@ -3,6 +3,9 @@
 A *flag* is a field of HL7 v2 that restricts access. It is stored as its *mark*: ``PD1-12`` or ``PV2-22`` for the value
 ``Y``, and otherwise with its value, as in ``PD1-12 U`` and ``ARV LOC``. The setting names it as ``PD1-12 Y`` or
 ``ARV-3 LOC``, or by its field alone. The step of a mark is never stored, so a new setting applies to all patients.
+
+Only ADT messages speak for the registration. In another type, the same field may mean something else, such as "keep
+this from the vaccine registry". So it is a flag of its own: the mark ``PD1-12 in VXU`` has the name ``VXU PD1-12 Y``.
 """
 
 import re
@@ -14,6 +17,8 @@ from node.settings.config import FLAG_NAME, FormMeaning, Step, ValueMeaning
 STEPS: tuple[Step, ...] = get_args(Step)
 _FIELDS = {"PD1-12": "PD1-12", "PV2-22": "PV2-22", "ARV": "ARV-3"}
 """The field of each kind of mark."""
+IN_TYPE = " in "
+"""Comes before the type of the message in the mark of a flag that is not ADT's. A sender's values are in capitals."""
 _CLOSING_FLAGS = ("PD1-12 Y", "ARV-3 ALL", "ARV-3 OO")
 """Protected; all access is restricted; opted out of all registries."""
 _STEPS_OF_MEANINGS: dict[str, Step] = {"closed": "closed", "protected": "protected", "unrelated": "nothing"}
@@ -26,12 +31,18 @@ def strictest(steps: Iterable[Step]) -> Step:
     return min(steps, key=STEPS.index, default="nothing")
 
 
-def name_of_flag(mark: str) -> str:
-    """Return a flag's name in the setting. It is empty for any other mark, such as that of a label."""
-    kind, _, value = mark.partition(" ")
+def field_and_value_of(mark: str) -> tuple[str, str]:
+    """Return the two parts of a flag's name. They are empty for any other mark, such as that of a label."""
+    stated, _, message_type = mark.partition(IN_TYPE)
+    kind, _, value = stated.partition(" ")
     if kind not in _FIELDS:
-        return ""
-    return f"{_FIELDS[kind]} {value or ('' if kind == 'ARV' else 'Y')}".strip()
+        return "", ""
+    return f"{message_type} {_FIELDS[kind]}".strip(), value or ("" if kind == "ARV" else "Y")
+
+
+def name_of_flag(mark: str) -> str:
+    """Return a flag's name in the setting; empty for any other mark."""
+    return " ".join(field_and_value_of(mark)).strip()
 
 
 class _ByFormName[T]:
@@ -81,6 +92,8 @@ class ConsentForms:
         """Return the step of a mark that is set. Labels and opt-outs are ``closed``."""
         if meaning := self._meaning_of_flag(mark):
             return _STEPS_OF_MEANINGS[meaning]
+        if IN_TYPE in mark and self.step_of_flag(mark.partition(IN_TYPE)[0]) == "nothing":
+            return "nothing"  # Most senders only repeat what the registration has said.
         return "closed" if name_of_flag(mark) in ("", *_CLOSING_FLAGS) else "protected"
 
     def names_flag(self, mark: str) -> bool:
@@ -88,8 +101,7 @@ class ConsentForms:
         return bool(self._meaning_of_flag(mark))
 
     def _meaning_of_flag(self, mark: str) -> str | None:
-        name = name_of_flag(mark)
-        return self._flags.find((name, name.partition(" ")[0]))
+        return self._flags.find((name_of_flag(mark), field_and_value_of(mark)[0]))
 
     def is_named(self, names: Sequence[str]) -> bool:
         """Tell whether either setting has a form."""

@@ -14,7 +14,7 @@ from hashlib import blake2b
 from typing import Any, NamedTuple
 
 from caretrace.protocol.dates import parse_iso_time
-from node.formats.fhir.consent_forms import NO_FORMS, ConsentForms
+from node.formats.fhir.consent_forms import IN_TYPE, NO_FORMS, ConsentForms
 from node.formats.fhir.patient_matching import DeletablePart
 from node.formats.fhir.privacy_choices import ConSegment, PrivacyChoice, choice_in_con_segment, opt_out_flags
 from node.formats.hl7v2.charsets import Hl7File, split_header, stated_encoding
@@ -321,6 +321,16 @@ def _denies_death(message: Hl7Message) -> bool:
 
 
 def _protections(message: Hl7Message, forms: ConsentForms) -> dict[str, bool]:
+    """Only ADT ends a flag. Another type sets flags of its own. A message without a readable type may be ADT."""
+    kind, _ = _message_type(message)
+    flags = _stated_flags(message, forms)
+    if kind == "ADT":
+        return flags
+    ending = IN_TYPE + kind if re.fullmatch("[A-Z0-9]{3}", kind) else ""
+    return {mark + ending: True for mark, is_set in flags.items() if is_set}
+
+
+def _stated_flags(message: Hl7Message, forms: ConsentForms) -> dict[str, bool]:
     """Read the protection indicators and the access restrictions. A field that is empty changes nothing."""
     found = dict[str, bool]()
     for segment, number in _INDICATORS:

@@ -93,8 +93,8 @@ def test_only_the_title_of_a_consent_makes_its_denial_unrelated(elements, step):
     assert choice_in_consent(opt_out("p1") | elements, date(2027, 6, 15)).step == step
 
 
-def flags_in(segment, forms=NO_FORMS):
-    message = f"MSH|^~\\&|EHR|X|CT|X|20270615120000||ADT^A08|1|P|2.6\rPID|1||4711||Sommer^Pia\r{segment}"
+def flags_in(segment, forms=NO_FORMS, kind="ADT^A08"):
+    message = f"MSH|^~\\&|EHR|X|CT|X|20270615120000||{kind}|1|P|2.6\rPID|1||4711||Sommer^Pia\r{segment}"
     flags = parse_hl7_event(message.encode(), forms).subjects[0].protections
     return [forms.step_of_flag(mark) if is_set else "ended" for mark, is_set in flags.items()]
 
@@ -120,6 +120,26 @@ def flags_in(segment, forms=NO_FORMS):
 )
 def test_a_flag_counts_by_its_value_unless_the_hospital_has_named_it(segment, setting, step):
     assert flags_in(segment, ConsentForms(setting)) == [step]
+
+
+@pytest.mark.parametrize(
+    ("kind", "segment", "setting", "steps"),
+    [
+        ("VXU^V04", f"PD1{'|' * 12}N", {}, []),
+        ("ORU^R01", "ARV|1|U|OI", {}, []),
+        ("VXU^V04", f"PD1{'|' * 12}Y", {}, ["protected"]),
+        ("ORU^R01", "ARV|1|A|ALL", {"ARV-3": "closed"}, ["protected"]),
+        ("VXU^V04", f"PD1{'|' * 12}Y", {"VXU PD1-12 Y": "unrelated"}, ["nothing"]),
+        ("VXU^V04", f"PD1{'|' * 12}Y", {"vxu pd1-12": "closed"}, ["closed"]),
+        ("ORU^R01", f"PD1{'|' * 12}Y", {"VXU PD1-12": "unrelated"}, ["protected"]),
+        ("ORU^R01", f"PV2{'|' * 22}Y", {"PV2-22": "unrelated"}, ["nothing"]),
+        ("ADT^A08", f"PD1{'|' * 12}Y", {"VXU PD1-12": "unrelated"}, ["closed"]),
+        ("", f"PD1{'|' * 12}Y", {}, ["closed"]),
+        ("", f"PD1{'|' * 12}N", {}, []),
+    ],
+)
+def test_outside_adt_a_flag_has_a_name_of_its_own_and_nothing_ends(kind, segment, setting, steps):
+    assert flags_in(segment, ConsentForms(setting), kind) == steps
 
 
 @pytest.mark.parametrize(

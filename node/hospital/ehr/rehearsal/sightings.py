@@ -8,7 +8,7 @@ from typing import Any
 from node.formats.analysis.classification import Classification, classify_resource
 from node.formats.conversion.facts import Conversion
 from node.formats.conversion.settings import ConversionSettings
-from node.formats.fhir.consent_forms import name_of_flag
+from node.formats.fhir.consent_forms import field_and_value_of
 from node.formats.fhir.elements import objects_at, texts_at
 from node.formats.fhir.privacy_choices import TASK_READINGS, PrivacyChoice
 from node.hospital.ehr.rehearsal.findings import Sighting
@@ -45,7 +45,7 @@ def sight_form(choice: PrivacyChoice, scale: HospitalScale) -> Sighting:
 
 def sight_flag(flag: Protection, scale: HospitalScale) -> Sighting:
     """Return the sighting of PD1-12, PV2-22 or ARV."""
-    field, _, value = name_of_flag(flag.mark).partition(" ")
+    field, value = field_and_value_of(flag.mark)
     if not flag.restricts:
         return Sighting("flag", (field,), value if " " in flag.mark else "", "nothing; ends this flag")
     if scale.is_task(flag.mark):

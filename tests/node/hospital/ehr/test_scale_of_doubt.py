@@ -185,6 +185,28 @@ async def test_each_signal_closes_what_its_step_says_until_it_ends(north, south,
     assert found == {name: (row, OPEN, []) for name, (_, row, _) in SIGNALS[kind].items()}
 
 
+async def vaccinate(site, flag):
+    header = f"MSH|^~\\&|IIS|{site.name}|CT|{site.name}|20261201120000||VXU^V04|{flag[-1]}|P|2.5"
+    assert b"MSA|AA" in await site.node.ehr.admissions.handle_message(f"{header}\r{site.pid('101')}\r{flag}".encode())
+    await site.region.settle()
+
+
+@in_region
+async def test_a_vaccination_ends_no_protection_and_the_registration_ends_the_vaccinations_flag(north, south):
+    readers = await readers_of(north, south)
+    await state(north, pd1("Y"))
+
+    await vaccinate(north, pd1("N"))
+    assert await readers.row() == "-- AR AR AR --"
+
+    await state(north, pd1("N"))
+    await vaccinate(north, pd1("Y"))
+    assert await tasks_of(north) == [("flag", "VXU PD1-12 Y", "protected")]
+
+    await state(north, pd1("N"))
+    assert await readers.row() == OPEN
+
+
 @in_region
 async def test_an_opt_out_at_a_match_pauses_her_chart_and_its_end_opens_it_everywhere(north, south):
     readers = await readers_of(north, south)
