@@ -21,6 +21,7 @@ from node.formats.fhir.file_formats import (
     BEGINNING_BYTES,
     LOCAL_SYSTEM,
     PARTIAL,
+    PIXELS,
     RESOURCE_BYTES_MAX,
     hl7_time_to_date,
 )
@@ -44,6 +45,11 @@ _PIXELS = 0x7FE0
 _UNDEFINED = 0xFFFFFFFF
 # After these VRs, the length has four bytes instead of two.
 _LONG_KINDS = frozenset(b"OB OD OF OL OV OW SQ SV UC UN UR UT UV".split())
+# The modalities that examine a patient (PS3.3, C.7.3.1.1.1). Others, such as DOC, OT and the camera's XC, may be paper.
+_IMAGING_DEVICES = """BDUS BMD CR CT DX ECG EEG EMG EPS ES GM HD IO IVOCT IVUS MG MR NM OCT OP OPM OPT PT PX RF RG
+    RTIMAGE SM US XA"""
+# The values of Conversion Type for a scanned document, a scanned image and a drawing.
+_FROM_PAPER = ("SD", "SI", "DRW")
 _PREGNANT = 3
 """The value of Pregnancy Status for "definitely pregnant"."""
 
@@ -145,12 +151,18 @@ def _resource(data: Dataset) -> dict[str, Any]:
         is_padded_text = document.find(b"\0") == len(document) - 1
         found["contained"].append({"resourceType": "Binary", "data": document[:-1] if is_padded_text else document})
         return found | {"resourceType": "Basic", "created": day}
-    # Only a structured report is all text. Pixels and waveforms are not inspected.
-    return (
-        found
-        | {"resourceType": "ImagingStudy", "started": day}
-        | ({} if "ContentSequence" in data else {PARTIAL: True})
-    )
+    found |= {"resourceType": "ImagingStudy", "started": day}
+    if "ContentSequence" in data:  # A structured report is all text.
+        return found
+    return found | {PIXELS: True} | ({} if _is_described(data) else {PARTIAL: True})
+
+
+def _is_described(data: Dataset) -> bool:
+    """Tell whether the texts say what the pixels or waveforms are about. The index of a disc only lists other files."""
+    is_paper = _text(data, "ConversionType") in _FROM_PAPER
+    is_examination = _text(data, "Modality") in _IMAGING_DEVICES.split() and not is_paper
+    has_description = bool(_text(data, "StudyDescription") or _text(data, "SeriesDescription"))
+    return (is_examination and has_description) or "DirectoryRecordSequence" in data
 
 
 def _patient(data: Dataset) -> dict[str, Any]:

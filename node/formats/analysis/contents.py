@@ -22,6 +22,7 @@ from zipfile import ZIP_DEFLATED, ZIP_STORED, BadZipFile, ZipFile, ZipInfo
 from node.formats.fhir.elements import INVALID, FhirError, reject_duplicate_keys, walk_objects
 from node.formats.fhir.file_formats import GZIP, PARTIAL, documents_in_xml, is_dicom
 from node.formats.hl7v2.charsets import Hl7File
+from node.formats.pictures import has_only_logos, is_picture
 from node.formats.text_extraction import (
     PDF,
     TEXT_BYTES_MAX,
@@ -77,7 +78,7 @@ class EmbeddedContents:
         files: files that hold no others, such as PDFs and pictures. ``extract_text`` reads them.
         faults: why documents could not be read.
         refusal: the fault of the resource itself, if it is a file of JSON or XML that cannot be parsed.
-        is_partial: some of it was not inspected, such as the pixels of a DICOM file.
+        is_partial: some of it was not inspected, such as a scan in a DICOM file.
         has_loose_files: some of its files are neither documents nor embedded in one.
     """
 
@@ -141,6 +142,7 @@ class _Reader:
         self._files_left = FILES_MAX
         self._pdfs_left = PDFS_MAX
         self._bytes_left = bytes_max
+        self._logos = set[bytes]()
         self.is_full = False
 
     def read(self) -> EmbeddedContents:
@@ -193,7 +195,7 @@ class _Reader:
             self._open_archive(content, place)
         elif is_plain_text(content):
             self._open_text(content, place)
-        else:
+        elif not (self._logos and content in self._logos):
             self._keep(content, place)
 
     def _keep(self, content: bytes, place: _Place) -> None:
@@ -213,14 +215,20 @@ class _Reader:
         with self._noting_damage():
             members = _members(content)
             self._require_room(sum(each.stated_bytes for each in members))
-            for _, open_member in members:
+            word_parts = list[bytes]()
+            word_pictures = list[bytes]()
+            for name, _, open_member in members:
                 unpacked = bytearray()
                 # What comes before the damage may show that a clinical document is cut.
                 with self._noting_damage(), open_member() as member:
                     while len(unpacked) <= self._bytes_left and (piece := member.read1(1 << 20)):
                         unpacked += piece
                 self._require_room(len(unpacked))  # Before the copy, which doubles the memory.
-                self._add(bytes(unpacked), place)
+                self._add(file := bytes(unpacked), place)
+                if name.startswith("word/"):
+                    (word_pictures if is_picture(file) else word_parts).append(file)
+            if word_pictures and has_only_logos(word_parts):
+                self._logos.update(word_pictures)
 
     @contextmanager
     def _noting_damage(self) -> Iterator[None]:
@@ -295,13 +303,14 @@ def _resources_in_json(text: str) -> Iterator[Json]:
 class _Member(NamedTuple):
     """A file of an archive. ``stated_bytes`` is 0 if its size is not known, or if it cannot be unpacked."""
 
+    name: str
     stated_bytes: int
     open: Callable[[], BufferedIOBase]
 
 
 def _members(content: bytes) -> list[_Member]:
     if content.startswith(GZIP):
-        return [_Member(0, lambda: GzipFile(fileobj=BytesIO(content)))]
+        return [_Member("", 0, lambda: GzipFile(fileobj=BytesIO(content)))]
     archive = ZipFile(BytesIO(content))
 
     def open_member(member: ZipInfo) -> BufferedIOBase:
@@ -311,7 +320,10 @@ def _members(content: bytes) -> list[_Member]:
 
     is_office = not _OFFICE.isdisjoint(archive.namelist())
     members = (each for each in archive.infolist() if not is_office or _OF_OFFICE.fullmatch(each.filename))
-    return [_Member(each.file_size if _can_unpack(each) else 0, partial(open_member, each)) for each in members]
+    return [
+        _Member(each.filename, each.file_size if _can_unpack(each) else 0, partial(open_member, each))
+        for each in members
+    ]
 
 
 def _can_unpack(member: ZipInfo) -> bool:

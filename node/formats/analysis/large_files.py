@@ -6,7 +6,7 @@ from io import BytesIO
 from typing import Any
 
 from node.formats.analysis.isolated import read_or_defer
-from node.formats.analysis.zip_outline import ZipOutline
+from node.formats.analysis.zip_outline import ZipOutline, ends_within_pixels
 from node.formats.fhir.file_formats import (
     BEGINNING_BYTES,
     PARTIAL,
@@ -89,9 +89,15 @@ class LargeFileOutline:
         content = bytes(self._kept)
         head = self.shortened_file()
         if b'"resourceType"' not in content:
-            return {"resourceType": "Binary", "data": head, PARTIAL: True} if is_classifiable(head) else None
+            file = {"resourceType": "Binary", "data": head}
+            return file | ({} if self._lacks_only_pixels() else {PARTIAL: True}) if is_classifiable(head) else None
         found = resource_in_json(content) if len(content) <= RESOURCE_BYTES_MAX else None
         return UNREADABLE if found is None else found | {PARTIAL: True}
+
+    def _lacks_only_pixels(self) -> bool:
+        if self._head.startswith(ZIP):
+            return self._archive.is_complete and not self._archive.has_cut_file
+        return ends_within_pixels(bytes(self._head))
 
 
 def _sample(run: re.Match[bytes]) -> bytes:

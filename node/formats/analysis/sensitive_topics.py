@@ -773,6 +773,8 @@ _SYSTEMS = {
 }
 _SYSTEM = re.compile("|".join(f"({each})" for each in _SYSTEMS.values()), re.IGNORECASE)
 _DIAGNOSIS = re.compile(r"[A-TV-Z][0-9][0-9AB](?:\.?[0-9A-Z]{1,4})?")
+_LOCAL_HIV_TEST = re.compile(r"HIV(?!ES?(?![A-Z]))")
+"""Such as HIVPCR and HIVEIA, but not the reaction HIVES."""
 _AFTER_DIAGNOSIS = "+*!†-. "
 """Marks of ICD-10, such as in F32.-, and the blanks that databases add."""
 _RANGE = re.compile(r"((?:[A-Z][0-9]{2}[A-Z]{2}|[A-Z])?)([0-9]+)-\1([0-9]+)(.*)")
@@ -792,6 +794,8 @@ def _topics_of_code(system: str, code: str) -> list[str]:
     if name := name_of_coding(system, code):
         return [*find_sensitive_topics(name, ())]
     code = code.upper().rstrip(_AFTER_DIAGNOSIS)
+    if _LOCAL_HIV_TEST.match(code):
+        return ["HIV"]
     patterns = _patterns(_table_of(system, code))
     return [topic for topic, pattern in patterns.items() if pattern.match(code.replace(".", ""))]
 

@@ -37,12 +37,14 @@ class ZipOutline:
     Attributes:
         wants_more: another piece can change the result.
         is_complete: it has reached all files.
+        has_cut_file: it lacks more of a file than its pixels.
     """
 
     def __init__(self, head_bytes: int) -> None:
         """Keep at most ``head_bytes`` of each file."""
         self.wants_more = True
         self.is_complete = False
+        self.has_cut_file = False
         self._head_bytes = head_bytes
         self._unread = bytearray()
         self._files = dict[str, bytes]()
@@ -82,6 +84,7 @@ class ZipOutline:
             while name in self._files:
                 name = f"{count}/{name}"
             self._files[name] = _shorten(content)
+            self.has_cut_file |= len(self._files[name]) >= self._head_bytes
             kept_bytes += len(self._files[name])
 
     def _read_file(self) -> Generator[None, None, tuple[str, bytes]]:
@@ -146,6 +149,11 @@ def _read_zip64_size(extra: bytes) -> int:
             return int.from_bytes(extra[at + 4 : at + 12], "little")
         at += 4 + int.from_bytes(extra[at + 2 : at + 4], "little")
     raise BadZipFile
+
+
+def ends_within_pixels(beginning: bytes) -> bool:
+    """Tell whether a file is DICOM, and its beginning has all that precedes the pixels."""
+    return len(_shorten(beginning)) < len(beginning)
 
 
 def _shorten(content: bytes) -> bytes:

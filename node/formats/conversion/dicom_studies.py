@@ -11,7 +11,7 @@ from node.formats.analysis.large_files import LargeFileOutline
 from node.formats.analysis.unsearchable import possible_embedded_types
 from node.formats.conversion.datatypes import drop_empty
 from node.formats.conversion.facts import ClinicalFact, Conversion, Json
-from node.formats.fhir.file_formats import PARTIAL, is_dicom
+from node.formats.fhir.file_formats import PIXELS, is_dicom
 from node.formats.text_extraction import ZIP
 
 _FHIR_INTEGER_MAX = 2**31 - 1
@@ -57,7 +57,7 @@ def convert_studies(content: bytes) -> Conversion:
     """Return a DocumentReference for each title and day of the images in a file."""
     file = {"resourceType": "Binary", "data": content}
     contents = extract_embedded_contents(file)
-    images = [each for each in contents.documents if each["resourceType"] == "ImagingStudy" and PARTIAL in each]
+    images = [each for each in contents.documents if each["resourceType"] == "ImagingStudy" and PIXELS in each]
     # The index of a disc has neither.
     studies = {(str(each.get("description", "")), str(each.get("started", ""))) for each in images} - {("", "")}
     found = Conversion(format="dicom")

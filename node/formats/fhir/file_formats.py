@@ -8,7 +8,7 @@ only one form. It is not what readers get, and need not be valid FHIR:
   so read it with ``values_at``.
 * A CDA document becomes a Composition with its text, codes, days and a contained Patient. Its entries become single
   resources only in ``node.formats.conversion``.
-* ``CDA_TIME``, ``CDA_ID``, ``RENDERED_TEXT`` and ``PARTIAL`` name elements that FHIR does not have.
+* ``CDA_TIME``, ``CDA_ID``, ``RENDERED_TEXT``, ``PARTIAL`` and ``PIXELS`` name elements that FHIR does not have.
 * A resource with a duplicate JSON key is refused: the node could classify one value while a reader sees the other.
 * ``UNREADABLE`` stands for a resource that cannot be classified. It could be about anything, so all exclusions apply.
 
@@ -433,6 +433,8 @@ def deceased_element(time: str, *, has_died: bool) -> dict[str, Any]:
 
 PARTIAL = "_partial"
 """The element that marks a resource of which parts were left out."""
+PIXELS = "_pixels"
+"""The element that marks a DICOM file with an image or a waveform."""
 
 
 def _all_labels() -> tuple[str, ...]:

@@ -199,11 +199,11 @@ def test_a_result_in_hl7_is_read_with_any_line_end_and_framing(line_end, around)
     ]
 
 
-def test_an_image_has_the_date_and_topic_of_its_study_and_says_that_its_pixels_were_not_read():
+def test_an_image_has_the_date_and_topic_of_its_study():
     result = filed((FILES / "ultrasound.dcm").read_bytes(), "imaging")
 
     assert (result.labels, result.days, result.categories) == (("PREGNANT",), "2019-03-04", ("imaging",))
-    assert UNREAD in result.guesses
+    assert UNREAD not in result.guesses
 
 
 @pytest.mark.parametrize("syntax", [ExplicitVRLittleEndian, ImplicitVRLittleEndian, DeflatedExplicitVRLittleEndian])

@@ -54,6 +54,8 @@ def named(text: str, kind: str = "Observation") -> dict[str, Any]:
         (coded("https://www.cms.gov/Medicare/MS-DRG-Classifications-and-Software", "885"), ("PSY",)),
         (named("Dolutegravir 50 mg"), ("HIV",)),
         (named("AIDS"), ("HIV",)),
+        *((coded("urn:lab", code), ("HIV",)) for code in ("HIVPCR", "hivab", "HIVVL", "HIV1RNA", "HIVEIA")),
+        (coded("urn:lab", "HIVES"), ()),
         (named("Wears hearing aids"), ()),
         (named("Hives"), ()),
         (named("Posttraumatische Belastungsstörung"), ("PSY",)),

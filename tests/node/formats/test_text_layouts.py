@@ -48,8 +48,8 @@ def test_rtf_escapes_are_letters(umlaut):
     assert classify(RTF % f"Immunschw{umlaut}chevirus").labels == ("HIV",)
 
 
-def test_a_picture_in_rtf_is_reported_as_unread_and_the_text_after_it_is_read():
-    found = classify(RTF % r"{\pict\bin3 {{{}HIV")
+def test_a_scan_in_rtf_is_reported_as_unread_and_the_text_after_it_is_read():
+    found = classify(RTF % r"{\pict\picw1654\pich2339\bin3 {{{}HIV")
 
     assert (found.labels, UNREAD in found.guesses) == (("HIV",), True)
 

@@ -86,6 +86,8 @@ def _find_missing(components: IngestComponents, version: bytes) -> RecordMetadat
     )
     right = review.right if review else picture
     held.doubts.add(entry.patient, entry.commitment, causes_of_doubt(replace(right, sensitivities=(*labels,))))
+    if review and SCAN not in right.doubts and len(load_versions(components.ledger.state, version)) == 1:
+        held.doubts.settle(version, [SCAN])  # A logo or an X-ray may be stored as a scan.
     # A derived record follows its original. It has notes that the conversion has added, and these must not label it.
     is_derived = ConversionRoleFlags.DERIVED in held.derivations.role_of(entry)
     if review and not (is_derived or review.is_withdrawn):
