@@ -27,13 +27,12 @@ from caretrace.protocol.transaction import decode_transaction, encode_envelope, 
 lazy from caretrace.keys.encryption import SealError, open_disclosed_keys
 
 _ASK_ANOTHER = ("custodian.unreachable", "record.not_held", "record.damaged", "vault.unreachable")
-_WITHOUT_CHOICE = ("0.14.0", "0.14.1")
 _NO_EMERGENCY = IdKind.CASE.id(bytes(32))
 
 
 def node_chooses_way(session: Session) -> bool:
     """Tell whether the node chooses between a transaction and a request. Otherwise an emergency is a transaction."""
-    return session.status.protocol.version >= OUTAGE_SINCE and session.status.release not in _WITHOUT_CHOICE
+    return session.status.protocol.version >= OUTAGE_SINCE
 
 
 def finds_outage(session: Session) -> bool:

@@ -3,7 +3,6 @@
 import pytest
 
 from node.hospital.member.custodian import ReleaseRefusedError
-from tests.support import operated_nodes
 from tests.support.dropped_blocks import dropped_afterwards
 from tests.support.operated_nodes import KNOWN_OUTAGE
 
@@ -95,7 +94,7 @@ def test_a_read_in_an_emergency_that_loses_its_quorum_is_repeated_by_a_request(n
 
 
 @pytest.mark.parametrize("protocol_version", [9])
-def test_an_older_holder_serves_an_emergency_that_was_opened_in_a_stall(network, read_note, monkeypatch):
+def test_a_holder_that_has_not_admitted_a_late_emergency_serves_its_ordinary_twin(network, read_note, monkeypatch):
     async def refuse():
         network.chain.is_in_outage = network.chain.is_holding = False
         raise ReleaseRefusedError("outage.none", "this node does not serve without a quorum now")
@@ -105,19 +104,6 @@ def test_an_older_holder_serves_an_emergency_that_was_opened_in_a_stall(network,
     monkeypatch.setattr(network.nodes["north"].outage_log, "require_ready", refuse)
 
     assert read_note(opened).stdout.strip() == "Allergic to penicillin."
-
-
-@pytest.mark.parametrize("protocol_version", [9])
-def test_an_emergency_opens_and_reads_at_a_node_of_the_previous_release(network, read_note, monkeypatch):
-    usual = operated_nodes.status_of
-    monkeypatch.setattr(operated_nodes, "status_of", lambda *of: usual(*of) | {"release": "0.14.1"})
-    for missing in ("try_ordinary", "way_to_read"):
-        monkeypatch.setattr(network.nodes["south"].emergency_opener, missing, None)
-
-    opened = network.ask(*EMERGENCY)
-
-    assert read_note(opened).stdout.strip() == "Allergic to penicillin."
-    assert network.ask(*EMERGENCY)["case"] == opened["case"]
 
 
 @pytest.mark.parametrize("outage_s", [3600, 40 * DAY_S])

@@ -80,10 +80,10 @@ class DisclosureReadOperation:
             await self._read(records)
             return
         await self._read_in_emergency(self.emergency_id, records)
-        # The quorum has gone meanwhile, or a holder has one and serves only ordinary emergencies.
+        # The quorum has gone meanwhile, or a holder has one and has not admitted the late emergency.
         if left := [each for each in records if _needs_other_way(self.results.get(each))]:
             if self.by_request:
-                await self.services.emergency_opener.follow_older_holder(self.emergency_id)
+                await self.services.emergency_opener.make_ordinary(self.emergency_id)
             await self._read_in_emergency(self.emergency_id, left)
 
     async def _read_in_emergency(self, case: bytes, records: Sequence[bytes]) -> None:

@@ -159,7 +159,7 @@ class OutageRoutes:
                 raise ReleaseRefusedError(response.withheld[0].code, response.withheld[0].detail)
         except (ReleaseRefusedError, CustodianUnreachableError) as error:
             if error.code == NO_OUTAGE and payload.case:
-                await self._opener.follow_older_holder(payload.case)
+                await self._opener.make_ordinary(payload.case)
             raise read_error_to_problem(error) from None
         (access,) = kept.accesses
         found = (await services.served_details.fetch([access])).get(access)

@@ -122,18 +122,7 @@ def test_the_command_writes_only_the_view_even_if_the_custodian_would_release_th
     assert reading.is_view()
 
 
-@pytest.mark.usefixtures("old_custodian")
-@pytest.mark.parametrize("reading", [3], indirect=True, ids=["the last version of 0.5.0"])
-def test_a_node_passes_on_no_key_for_a_study_before_version_4(reading):
-    access = IdKind.ACCESS.parse(reading.get()["access"])
-    reader = reading.network.nodes["south"].record_fetcher
-
-    for fetch in (lambda: reader.fetch_key(access), lambda: reader.fetch_keys([access], with_contents=True)):
-        with pytest.raises(ReleaseRefusedError) as refusal:
-            trio.run(fetch)
-        assert refusal.value.code == "study.view_only"
-
-
+@pytest.mark.parametrize("reading", [3, 4], indirect=True)
 def test_a_custodian_gives_a_study_no_key_whatever_the_researchers_node_asks(reading):
     request = RecordKeyRequest(IdKind.ACCESS.parse(reading.get()["access"]), 0)
     gatekeeper = reading.network.nodes["north"].key_release

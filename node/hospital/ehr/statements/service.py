@@ -175,18 +175,15 @@ class StatementService:
     def take_found_deaths(self, deaths: Mapping[str, str]) -> None:
         """Like ``take``, for what the EHR's Patients say of a death, by MRN. Their silence ends one. This blocks."""
         for mrn, death in deaths.items():
-            if decide(Death(death), EHR, Known()) == APPLIED:
-                self._store.record_death(DeathReport(mrn, FHIR_SERVER, death))
+            self._store.record_death(DeathReport(mrn, FHIR_SERVER, death))
 
     def take_found_labels(self, mrns: Sequence[str], people: Sequence[dict[str, Any]]) -> None:
         """Like ``take``, for the Patients that a search has found in the EHR. This blocks, and tells no other member.
 
         An emergency waits for it, and each search reads the labels again.
         """
-        counting = (
-            each for each in self.read_labels(people, is_complete=True) if decide(each, EHR, Known()) == APPLIED
-        )
-        self._protections.set_flags(mrns, _flags_of(EHR, (each for each in counting if isinstance(each, Protection))))
+        labels = self.read_labels(people, is_complete=True)
+        self._protections.set_flags(mrns, _flags_of(EHR, (each for each in labels if isinstance(each, Protection))))
 
     async def _take_live(
         self, source: Source, subject: Subject, statements: Sequence[Statement], protected_s: int

@@ -22,7 +22,6 @@ from caretrace.protocol.transaction import Transaction, encode_envelope, sign_bo
 from node.hospital.member.batching import SubmissionBarrier, run_concurrently
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import DETAIL_CHARACTERS_MAX, PeerRefusal, ReleaseRefusedError, to_peer_refusal
-from node.hospital.records.release.expected_permits import simulate_transaction
 from node.hospital.records.release.key_release import KeyReleaseService
 from node.hospital.records.release.outage import OutageLog
 from node.hospital.records.release.read_messages import (
@@ -36,6 +35,7 @@ from node.hospital.records.release.read_messages import (
     WithheldRecord,
 )
 from node.hospital.records.release.record_opener import PreparedKeyReleases
+from node.hospital.records.release.simulation import simulate_transaction
 from node.ledger.contracts.emergency import CASE_COUNTS
 from node.ledger.contracts.entries import PEOPLE, Practitioner, is_member_or_successor
 from node.ledger.contracts.record_state import require_record

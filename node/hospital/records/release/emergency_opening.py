@@ -12,15 +12,12 @@ from collections.abc import Collection, Hashable
 from functools import partial
 from typing import NamedTuple
 
-import trio
-
 from caretrace.protocol.block import Outcome
 from caretrace.protocol.codes import emergency_categories
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import Transaction
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import wait_for_outcome
-from node.hospital.member.quorum import WATCH_EVERY_S
 from node.hospital.records.release.outage import OutageLog
 from node.ledger.contracts.emergency import CASES, EmergencyEntry, emergency_permits_reads
 from node.ledger.contracts.protocol import version_in_force
@@ -28,8 +25,6 @@ from node.ledger.execution.includable import TransactionRejection
 from node.ledger.views.emergency import list_emergencies
 
 PATIENCE_S = 8.0
-OLDER_HOLDER_S = 22.0
-"""A holder with a release up to 0.14.1 needs 20 s to notice an outage. Clients wait 30 s."""
 
 
 class SignedTwice(NamedTuple):
@@ -125,20 +120,10 @@ class EmergencyOpener:
         case = self.case_to_cite(case)
         return WayToRead(case, self._log.late.is_late(case) or await self._context.quorum.finds_outage())
 
-    async def follow_older_holder(self, case: bytes) -> None:
-        """Prepare another try at a holder that has refused a request, because it sees no outage.
-
-        While this node sees one, it waits until a block comes, or until that holder sees the outage too.
-        """
-        with trio.move_on_after(OLDER_HOLDER_S):
-            while await self._context.quorum.finds_outage():  # noqa: ASYNC110
-                await trio.sleep(WATCH_EVERY_S)
-        await self.make_ordinary(case)
-
     async def make_ordinary(self, case: bytes) -> None:
-        """Replace a late emergency by an ordinary one, for a holder that serves no requests while it has a quorum.
+        """Replace a late emergency by an ordinary one, for a permit or for a holder that has not admitted it.
 
-        A release up to 0.14.1 does that. If the twin has expired, the emergency ends, and the clinician opens another.
+        If the twin has expired, the emergency ends, and the clinician opens another.
         """
         if not self._log.late.is_late(case) or await self._context.quorum.finds_outage():
             return

@@ -43,7 +43,7 @@ from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import SingleJobWorker
 from node.hospital.people.staff_links import ABOUT_STAFF, BY_PRACTITIONER, plan_link
-from node.hospital.records.release.expected_permits import simulate_transaction
+from node.hospital.records.release.simulation import simulate_transaction
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
 from node.hospital.vault.table_rules import Merge, prefer_own

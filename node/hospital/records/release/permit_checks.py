@@ -151,7 +151,7 @@ class PermitChecker:
             raise ReleaseRefusedError(*refusal)
         needs_names = access.study is not None and not is_view
         if needs_names and not may_get_identified_record(state, access, policy.entry, time_ms // 1000, policy.facts):
-            raise deidentified_only_error()
+            raise ReleaseRefusedError(VIEW_ONLY, "a study gets only de-identified records")
         return PermittedRecord(access, policy.entry, place.location)
 
     def _refusal(
@@ -174,8 +174,3 @@ class PermitChecker:
             return "access.permit_ended"
         emergency = CASES.get(state, access.case) if access.case else None
         return "case.over" if emergency and clock.now_for(emergency.time_ms) > emergency.until_ms else ""
-
-
-def deidentified_only_error() -> ReleaseRefusedError:
-    """Return the refusal for a study that requests a record instead of its de-identified view."""
-    return ReleaseRefusedError(VIEW_ONLY, "a study gets only de-identified records")

@@ -23,7 +23,6 @@ from node.hospital.records.ingest.planner import IngestItem
 from node.hospital.records.ingest.request import IMPORT, IngestEntry, IngestOptions
 from node.hospital.records.ingest.service import IngestService
 from node.hospital.records.ingest.uploads import RecordMetadata
-from node.hospital.records.release.copies import COPY_SERVICE, DOUBTS_OFFSET, RecordCopyRequest
 from node.hospital.records.store.derivation_table import iter_chart_versions
 from node.ledger.contracts.entries import ACCESSES
 from node.ledger.contracts.record_state import load_versions, require_record
@@ -780,17 +779,6 @@ async def test_a_copy_that_has_become_the_original_is_in_doubt_by_its_holders_ru
     del north.region.nodes["north"]
 
     assert await readable(south, *letters) == [True, False, False, False, False]
-
-
-@in_region
-async def test_a_holder_that_asks_for_a_verdict_is_told_to_serve_no_treatment(north, south):
-    ada = await admit(north, south)
-    letter = await add_file(north, ada, b"The wound has healed.")
-    east = await copy_to_east(north, ada, letter)
-
-    response = await COPY_SERVICE.request(east.node.peers, "north", RecordCopyRequest(letter, 0, DOUBTS_OFFSET))
-
-    assert response.data == b"sender"
 
 
 @pytest.mark.parametrize(

@@ -38,6 +38,14 @@ async def test_nobody_gets_a_copy_whom_the_ledger_does_not_name(hospitals: Hospi
     assert b"record.not_holder" in asked_all_the_same
 
 
+async def test_an_offset_beyond_the_end_of_a_record_is_refused(hospitals: Hospitals) -> None:
+    size_bytes = await copied(hospitals, hospitals.east)
+
+    answer = await hospitals.north.record_copies.on_request("east", encode([hospitals.record, 0, size_bytes + 1]))
+
+    assert COPY_ANSWER.decode(answer).code == "record.not_permitted"
+
+
 async def test_nobody_gets_a_copy_of_a_day_that_the_patient_has_not_let_them_have(hospitals: Hospitals) -> None:
     # Attack: the ledger knows the year of a record alone, and takes a member for a holder that asks for another day.
     hold(hospitals, hospitals.east, days=Period(2026_01_01, 2026_11_02))

@@ -10,7 +10,6 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.people import RevokePractitioner
 from node.hospital.mail.mailer import _news_in
 from node.hospital.member.custodian import ReleaseRefusedError
-from node.hospital.records.release import emergency_opening
 from node.hospital.records.release.outage import NO_OUTAGE
 from node.hospital.sso import users
 from node.hospital.sso.schemas import EMERGENCIES, ENROLMENT, PERMITS
@@ -236,35 +235,7 @@ async def test_an_ordinary_read_that_loses_its_quorum_is_repeated_by_a_request(w
     assert ward.north.outage_log.owed.keys() == ward.south.outage_log.owed.keys() != set()
 
 
-@pytest.mark.parametrize("opened", ["before", "during"])
-@pytest.mark.parametrize("stall", ["ends", "lasts"])
-async def test_a_read_waits_for_an_older_holder_that_has_not_noticed_the_stall(ward, monkeypatch, stall, opened):
-    monkeypatch.setattr(emergency_opening, "OLDER_HOLDER_S", PATIENCE_S if stall == "ends" else 0.3)
-    (record,) = await ward.records()
-    require_ready = ward.north.outage_log.require_ready
-
-    async def soon_after() -> None:
-        await trio.sleep(0.1)
-        ward.north.outage_log.require_ready = require_ready
-        if stall == "ends":
-            await ward.reconnect()
-
-    async def refuse() -> bool:
-        nursery.start_soon(soon_after)
-        raise ReleaseRefusedError(NO_OUTAGE, "this node does not serve without a quorum now")
-
-    async with ward.client() as client, trio.open_nursery() as nursery:
-        if opened == "before":
-            case_of(await ward.open(client))
-        ward.cut_off()
-        case_of(await ward.open(client))
-        ward.north.outage_log.require_ready = refuse
-
-        assert await ward.gets(client, record)
-
-
 async def test_a_request_for_permits_in_an_outage_waits_for_no_holder(ward, monkeypatch):
-    monkeypatch.setattr(emergency_opening, "OLDER_HOLDER_S", 2 * PATIENCE_S)
     (record,) = await ward.records()
     async with ward.client() as client:
         case_of(await ward.open(client))
@@ -280,7 +251,7 @@ async def test_a_request_for_permits_in_an_outage_waits_for_no_holder(ward, monk
 # --- The quorum has returned ------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("reason", ["an older holder", "a permit"])
+@pytest.mark.parametrize("reason", ["a holder that has not admitted it", "a permit"])
 async def test_the_node_opens_the_ordinary_emergency_if_requests_do_not_serve(ward, monkeypatch, reason):
     async def refuse() -> bool:
         raise ReleaseRefusedError(NO_OUTAGE, "this node does not serve without a quorum now")

@@ -15,14 +15,13 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import Transaction, derived_id
 from node.formats.analysis import classification
 from node.hospital.member.batching import run_both, run_concurrently
-from node.hospital.member.custodian import PeerUnreachableError, ReleaseRefusedError
+from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.record_provenance import RecordProvenance
 from node.hospital.records.ingest import fact_store
 from node.hospital.records.ingest import request as ingest_request
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.release import fetcher, read_messages
-from node.hospital.records.release import key_release as custody
 from node.hospital.records.store import identity_index
 from node.hospital.records.store.held_records import transactions_at
 from node.hospital.sso.confirmations import ReadConfirmationBatcher
@@ -60,7 +59,6 @@ by_permits = pytest.mark.parametrize("protocol_version", [2])
 def counts(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     """Counts opened seals, connections, and the requests to nodes and to custodians."""
     counted = Counter[str]()
-    monkeypatch.setattr("node.hospital.records.release.record_opener.OPENED_EARLY_S", 10 * PATIENCE_S)
 
     def count(owner: object, name: str, label: Callable[..., str]) -> None:
         original = getattr(owner, name)
@@ -95,7 +93,7 @@ def requests_in(counts: Counter[str]) -> dict[str, int]:
 
 
 @by_permits
-async def test_a_read_takes_one_request_to_the_node_and_one_block(owed, north, south, chain, counts) -> None:
+async def test_a_read_takes_one_request_to_the_node_and_two_blocks(owed, north, south, chain, counts) -> None:
     first, second = await file(north, await north.create_patient("N-1"), range(2))
     chain.grant(PIA, OF_SOUTH)
     get = await login(south)
@@ -106,60 +104,15 @@ async def test_a_read_takes_one_request_to_the_node_and_one_block(owed, north, s
     read = await get(second)
 
     assert read.json()["identifier"][0]["value"] == "1"
-    assert blocks_after(chain, height) == [["access.request/2", "access.served"]]
+    assert blocks_after(chain, height) == [["access.request/2"], ["access.served/2"]]
     assert requests_in(counts) == {"POST /readings": 1}
     # The data key, and the reader's copy of it. The pointer is still in memory.
     assert counts["seals"] == 2
 
 
-@by_permits
-async def test_no_key_leaves_before_the_shared_block_or_after_a_revocation_in_it(owed, north, south, chain) -> None:
-    (record,) = await file(north, await north.create_patient("N-1"), range(1))
-    consent = chain.grant(PIA, OF_SOUTH)
-    get = await login(south)
-    answers = []
-
-    async def read() -> None:
-        answers.append(await get(record))
-
-    chain.is_holding = True
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(read)
-        await until(lambda: len(chain.held) == 2)
-        request = chain.held[0]
-        early = [*answers]
-        chain.revoke(PIA, consent)
-        chain.is_holding = False
-        chain.order_held()
-
-    assert (early, code_of(answers[0].json())) == ([], "consent.denied")
-    assert ACCESSES.get(chain.kept.state, derived_id(request.id)) is None
-
-
-@by_permits
-async def test_a_serving_that_comes_before_its_request_is_sent_again(
-    owed, north, south, chain, nodes, monkeypatch
-) -> None:
-    (record,) = await file(north, await north.create_patient("N-1"), range(1))
-    chain.grant(PIA, OF_SOUTH)
-    get = await login(south)
-    order = chain.order
-    repeats = []
-    monkeypatch.setattr(chain, "order", lambda *transactions: order(*reversed(transactions)))
-    monkeypatch.setattr(nodes["north"].key_release.servings, "_note_repeats", lambda *lines: repeats.append(lines))
-    height = chain.kept.head.height
-
-    read = await get(record)
-
-    assert (read.status_code, repeats) == (200, [])
-    assert blocks_after(chain, height) == [["access.served", "access.request/2"], ["access.served/2"]]
-
-
 @pytest.mark.parametrize("why", ["damaged", "part of an excluded record"])
 @by_permits
-async def test_a_record_that_its_custodian_would_withhold_is_not_served_early(
-    owed, north, south, chain, nodes, why
-) -> None:
+async def test_a_record_that_its_custodian_would_withhold_is_not_served(owed, north, south, chain, nodes, why) -> None:
     names = await file(north, await north.create_patient("N-1"), range(2))
     whole, part = (IdKind.RECORD.parse(each.rpartition("/")[2]) for each in names)
     chain.grant(PIA, OF_SOUTH)
@@ -183,7 +136,7 @@ async def test_a_record_that_its_custodian_would_withhold_is_not_served_early(
 
 
 @by_permits
-async def test_a_file_whose_patient_has_objected_is_not_served_early(owed, north, south, chain, nodes) -> None:
+async def test_a_file_whose_patient_has_objected_is_not_served(owed, north, south, chain, nodes) -> None:
     (record,) = await file(north, await north.create_patient("N-1"), range(1))
     chain.grant(PIA, OF_SOUTH)
     get = await login(south)
@@ -200,60 +153,7 @@ async def test_a_file_whose_patient_has_objected_is_not_served_early(owed, north
     assert blocks_after(chain, height) == [["access.request/2"]]
 
 
-@by_permits
-async def test_a_read_that_fails_after_its_early_serving_is_confirmed_when_it_is_repeated(
-    owed, north, south, chain, nodes, monkeypatch
-) -> None:
-    (record,) = await file(north, await north.create_patient("N-1"), range(1))
-    chain.grant(PIA, OF_SOUTH)
-    get = await login(south)
-    height = chain.kept.head.height
-
-    async def unreachable(*_: object, **__: object) -> None:
-        raise fetcher.CustodianUnreachableError("north", 0, "the line is down")
-
-    with monkeypatch.context() as patch:
-        patch.setattr(nodes["south"].record_fetcher, "fetch_keys", unreachable)
-        failed = await get(record)
-    read = await get(record)
-    for each in owed:
-        await each.step()
-
-    assert (failed.status_code, read.status_code) == (503, 200)
-    assert blocks_after(chain, height) == [["access.request/2", "access.served"], ["access.received/2"]]
-
-
-@pytest.mark.parametrize("fault", ["signature", "member", "other call", "bytes"])
-async def test_a_custodian_submits_nothing_for_a_wrong_announcement(north, chain, nodes, fault) -> None:
-    (name,) = await file(north, await north.create_patient("N-1"), range(1))
-    ben = Actor("ben")
-    gatekeeper = nodes["north"].key_release
-    chain.enrol(ben)
-    chain.grant(PIA, OF_SOUTH)
-    call = RequestReads((IdKind.RECORD.parse(name.rpartition("/")[2]),), "TREAT")
-    right = chain.sign("access.request/2", call, [ben], "south").envelope
-    wrong = {
-        "signature": right[:-1] + bytes([right[-1] ^ 1]),
-        "other call": chain.sign(
-            "consent.exclude", Exclude(provision("deny", members=("east",)), emergency=False), [PIA], "north"
-        ).envelope,
-        "bytes": b"\xc1",
-    }.get(fault, right)
-    height = chain.kept.head.height
-
-    await gatekeeper.serve_with_request(
-        "east" if fault == "member" else "south", read_messages.ForwardedReadRequest(wrong, height)
-    )
-    after_wrong = blocks_after(chain, height)
-    await gatekeeper.serve_with_request("south", read_messages.ForwardedReadRequest(right, height))
-
-    assert (after_wrong, blocks_after(chain, height)) == ([], [["access.request/2", "access.served"]])
-
-
-@pytest.mark.parametrize("takes_groups", [True, False], ids=["current custodian", "custodian of 0.5.0"])
-async def test_many_readers_share_requests_and_blocks(
-    owed, north, chain, nodes, counts, monkeypatch, takes_groups
-) -> None:
+async def test_many_readers_share_requests_and_blocks(owed, north, chain, nodes, counts) -> None:
     (name,) = await file(north, await north.create_patient("N-1"), range(1))
     chain.grant(PIA, OF_SOUTH)
     readers = [Actor(f"reader {n}") for n in range(12)]
@@ -262,25 +162,18 @@ async def test_many_readers_share_requests_and_blocks(
     for each in readers:
         chain.enrol(each)
     accesses = [chain.request(each, IdKind.RECORD.parse(name.rpartition("/")[2])) for each in readers]
-    request = DirectPeers.request
-
-    async def of_older(self, member, service, *rest):
-        if service == read_messages.GROUP_SERVICE.name:
-            raise PeerUnreachableError("no such service")
-        return await request(self, member, service, *rest)
 
     async def fetch(access: bytes) -> None:
         (answer,) = await reader.fetch_keys([access], with_contents=True)
         found[access] = [(each.access, bool(each.data)) for each in answer.reads]
 
-    monkeypatch.setattr(DirectPeers, "request", request if takes_groups else of_older)
     async with trio.open_nursery() as nursery:
         for access in accesses:
             nursery.start_soon(fetch, access)
 
     assert found == {access: [(access, True)] for access in accesses}
     asked = counts[read_messages.KEYS_SERVICE.name] + counts[read_messages.GROUP_SERVICE.name]
-    assert asked <= fetcher.GROUPS_AT_ONCE + 1 if takes_groups else asked == len(accesses)
+    assert asked <= fetcher.GROUPS_AT_ONCE + 1
 
 
 @by_permits
@@ -432,7 +325,7 @@ async def test_a_group_is_served_without_its_damaged_record(owed, north, south, 
 
 
 @pytest.mark.parametrize("chain", [4], indirect=True)
-async def test_a_group_that_was_opened_and_served_early_stays_shut_after_a_revocation(
+async def test_a_group_that_has_its_permits_stays_shut_after_a_revocation(
     owed, north, south, chain, nodes, monkeypatch
 ) -> None:
     await file(north, await north.create_patient("N-1"), range(3))
@@ -451,7 +344,7 @@ async def test_a_group_that_was_opened_and_served_early_stays_shut_after_a_revoc
 
 
 @pytest.mark.parametrize("chain", [4], indirect=True)
-async def test_a_group_that_was_opened_and_served_early_stays_shut_after_a_freeze(
+async def test_a_group_that_has_its_permits_stays_shut_after_a_freeze(
     owed, north, south, chain, nodes, monkeypatch
 ) -> None:
     await file(north, await north.create_patient("N-1"), range(3))
@@ -505,49 +398,6 @@ async def test_a_primary_puts_a_serving_behind_its_request(north, chain) -> None
 
     assert included == (request, serving)
     assert [each.code for each in chain.order(*included)] == ["ok", "ok"]
-
-
-async def test_a_group_is_opened_while_its_request_waits_and_served_before_its_keys_are_asked_for(
-    north, chain, nodes, counts, monkeypatch
-) -> None:
-    monkeypatch.setattr(custody, "REQUEST_WAIT_S", PATIENCE_S)
-    request = await request_of_ben(north, chain, 3)
-    gatekeeper = nodes["north"].key_release
-    height = chain.kept.head.height
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(
-            gatekeeper.serve_with_request, "south", read_messages.ForwardedReadRequest(request.envelope, height)
-        )
-        await until(lambda: gatekeeper.opener._opened_early)
-        chain.order(request)
-    announced = blocks_after(chain, height)
-    nodes["north"].store.change({"other-00": b"a write that closes nothing"})
-    counts.clear()
-    (keys,) = await nodes["south"].record_fetcher.fetch_keys(
-        [derived_id(request.id, n) for n in range(3)], with_contents=True
-    )
-
-    assert announced == blocks_after(chain, height) == [["access.request/2"], ["access.served/2"]]
-    assert (len(keys.reads), counts["seals"]) == (3, 0)
-
-
-async def test_a_group_is_served_once_and_only_for_its_member_after_its_request_is_committed(
-    north, chain, nodes, monkeypatch
-) -> None:
-    monkeypatch.setattr(custody, "REQUEST_WAIT_S", 0)
-    request = await request_of_ben(north, chain, 2)
-    height = chain.kept.head.height
-
-    async def blocks_if_announced_by(member: str) -> int:
-        await nodes["north"].key_release.serve_with_request(
-            member, read_messages.ForwardedReadRequest(request.envelope, height)
-        )
-        return chain.kept.head.height - height
-
-    assert await blocks_if_announced_by("south") == 0
-    chain.order(request)
-    assert [await blocks_if_announced_by(each) for each in ("east", "south", "south")] == [1, 2, 2]
 
 
 async def test_keys_that_were_sealed_during_a_block_stay_here_if_it_has_a_revocation(north, chain, nodes) -> None:
