@@ -223,7 +223,7 @@ class IdentityCheckNote(Struct, kw_only=True):
     """Who has checked that a ``key`` is the patient's or their guardian's, and by what evidence."""
 
     key: Did
-    # "photo-id", "birth-certificate", "court-order", "known-to-staff" or "other".
+    # "photo-id", "birth-certificate", "court-order", "signed-form", "known-to-staff" or "other".
     evidence: str
     by: str
     time: Time

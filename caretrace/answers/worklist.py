@@ -52,6 +52,8 @@ class WorklistTask(Struct, kw_only=True):
     So does an ``unclear_opt_out``, which a permission may have followed; ``done`` keeps it.
     An ``unknown_choice`` is a consent form with an unknown value: ``done`` makes it an opt-out, and ``end`` does not.
     ``guardian_consents`` has no decision: a former guardian's consents end at ``until``.
+    In a ``guardian_ground``, ``second`` acts for the adult ``first`` without a legal ground that the desk has seen:
+    ``done`` says that it has now, and ``end`` ends the guardianship.
     One chart's list has each opt-out of the EHR or of a file as ``opt_out``, and a ``file_protection``.
 
     The other kinds that begin with ``file_`` ask whether a file is right. ``same`` says so for ``file_death``,

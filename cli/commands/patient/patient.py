@@ -476,9 +476,10 @@ def appoint_guardian(
     hospital within a day (patient confirm-guardian). One of the two must have registered the patient or hold records of
     them. The guardian then acts as a delegate does, and the patient's trail names both hospitals.
 
-    For a child whom your hospital has registered without a key, give --seen and --checked-by instead of --second. Your
-    check that this is the parent is then the only guard against an impostor. A guardianship beyond the child's 18th
-    birthday needs --seen court-order.
+    For a patient whom your hospital has registered without a key, give --seen and --checked-by instead of --second.
+    Your check is then the only guard against an impostor. A parent acts until the child's 18th birthday. Beyond it, and
+    for an adult, you must have seen a court-order, a like document such as a power of attorney (other), or a
+    signed-form of the adult patient, whose identity you have checked too.
     """
     unclaimed.require_second_signer_options(second, file)
     # With --second, neither of the two may be given. Without it, both must be.

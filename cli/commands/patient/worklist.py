@@ -71,6 +71,9 @@ _QUESTIONS = {
     "allergies and the listed records sent again.",
     "silent_stay": "The EHR has sent nothing about this stay for weeks. Unless you confirm it, the ward loses access.",
     "lost_mrn": "A restore may have lost this patient's MRN. If they have one, enter it: caretrace patient name",
+    "guardian_ground": "The second person acts for the first, an adult, and nobody has noted a legal ground. Ask for a "
+    "court's order, a like document, or a form that the patient signs at your desk: --done says that you have seen "
+    "one, and --end ends the guardianship.",
     "guardian_consents": "A guardianship is over, and the guardian's consents end at the time below. Tell the patient "
     "to sign them again, or renew the guardianship. This task ends with them.",
     "separated_there": "The other hospital regards these as different people. If that is wrong, ask its desk.",
@@ -112,7 +115,7 @@ _TRAITS = ("hospital", "MRN", "name", "born", "sex", "address")
 @click.option(
     "--end",
     metavar="TASK",
-    help="End an opt-out or an outdated link; with --patient, a wrong death or a merged MRN's restriction.",
+    help="End an opt-out, a guardianship or an outdated link; with --patient, a death or a merged MRN's restriction.",
 )
 @click.option("--of-second", metavar="RECORD", multiple=True, help="With --done: this record is the second person's.")
 @with_read_only_session

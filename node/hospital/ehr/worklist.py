@@ -40,6 +40,7 @@ from node.hospital.ehr.hl7.moved_visits import MovedVisits
 from node.hospital.ehr.identity.activation import ChartActivationService, DeskRequest, StoredLetter
 from node.hospital.ehr.identity.discovery import present_and_former_sponsors, sponsor_of_chart
 from node.hospital.ehr.identity.discovery_messages import TRAITS_SERVICE, ChartIdentityRequest
+from node.hospital.ehr.identity.guardian_grounds import Guardianship, UngroundedGuardianships
 from node.hospital.ehr.identity.mrn_moves import MrnMoveService
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.ehr.identity.undecided_choices import mrns_of_patient
@@ -86,6 +87,7 @@ _URGENCY = (
     "refusal",
     "file_refusal",
     "flag",
+    "guardian_ground",
     "scan",
     "match",
     "duplicate",
@@ -202,6 +204,7 @@ class IdentityReviewWorklist:
         self._progress = progress
         self._lost = lost
         self._visits = VisitConfirmations(context, index.treatments)
+        self._guardianships = UngroundedGuardianships(context, index.store)
         self._messages = messages
         self._activations = activations
         self._unassigned = unassigned
@@ -217,7 +220,9 @@ class IdentityReviewWorklist:
         silent = set[str]()
         shown = []
         for name, task in _choose_shown(tasks):
-            traits = task.traits or (compare_traits(task.first.person, task.second.person) if task.second else {})
+            traits = task.traits
+            if not traits and task.second and task.kind != "guardian_ground":
+                traits = compare_traits(task.first.person, task.second.person)
             shown.append(
                 WorklistTask(
                     task=name,
@@ -285,7 +290,7 @@ class IdentityReviewWorklist:
                 *(self._unmerge_task(*each) for each in unmerged),
             ]
             tasks += map(self._lost_mrn_task, self._store.registrar.lost_mrns.patients())
-            tasks += self._guardian_tasks()
+            tasks += self._guardian_tasks(by)
             tasks += map(self._silent_stay_task, self._index.treatments.silent_stays.copy())
             tasks += (self._message_task(each) for each in mismatches if not self._store.is_held(each.chart))
             tasks += (_Task(kind="unreadable_name", first=self._store.load(mrn), actions={}) for mrn in unreadable)
@@ -698,12 +703,24 @@ class IdentityReviewWorklist:
 
         return _Task(kind="lost_mrn", first=self._entry_of(patient), actions={"done": dismiss})
 
-    def _guardian_tasks(self) -> Iterator[_Task]:
+    def _guardian_tasks(self, by: str) -> Iterator[_Task]:
         context = self._context
+        for each in self._guardianships.find():
+            confirm = partial(in_thread, self._guardianships.confirm, each, by)
+            yield _Task(
+                kind="guardian_ground",
+                first=self._entry_of(each.patient),
+                second=self._entry_of(each.guardian),
+                actions={"done": confirm, "end": partial(self._end_guardianship, each)},
+            )
         for patient, end_s in find_ending_guardian_grants(context.ledger, context.member, context.now_s()):
             yield _Task(
                 kind="guardian_consents", first=self._entry_of(patient), until=format_time_ms(end_s * 1000), actions={}
             )
+
+    async def _end_guardianship(self, guardianship: Guardianship) -> None:
+        if refusal := await self._guardianships.end(guardianship):
+            raise WorklistError(*refusal)
 
     def _entry_of(self, chart: bytes) -> mpi.MpiEntry:
         if mrns := self._store.mrns_of(chart):

@@ -248,6 +248,10 @@ class IdentityCheckStore:
         """Return the checks about a patient, in the order in which they were added."""
         return self._rows.get(patient) or []
 
+    def all(self) -> Iterator[tuple[bytes, IdentityCheck]]:
+        """Yield every check with its patient, in no order."""
+        return ((patient, check) for patient, checks in self._rows.items() for check in checks)
+
     def add(self, patient: bytes, check: IdentityCheck) -> None:
         """Store a check. None is ever removed."""
         with self._changing:

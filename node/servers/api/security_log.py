@@ -42,6 +42,7 @@ CHANGING_TASKS = {
     **dict.fromkeys(("opt_out", "stale_opt_out", "unclear_opt_out", "merged_opt_out"), "withdraw-objection"),
     **dict.fromkeys(("unknown_choice", "opted_out_elsewhere"), "withdraw-objection"),
     "merged_protection": "end-protection",
+    "guardian_ground": "end-guardianship",
     **dict.fromkeys(("death", "died_elsewhere"), "end-death"),
 }
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.fixtures.claiming_charts_fixtures import CHECKED, Desk
+from tests.support.fixtures.claiming_charts_fixtures import CHECKED, CHILDS_BIRTH, Desk
 from tests.support.operated_nodes import operated
 
 
@@ -51,7 +51,7 @@ def test_a_patient_claims_the_file_by_number_and_reads_its_records_and_its_whole
 
 
 def test_a_parent_acts_for_a_child_who_later_claims_the_file_at_two_hospitals(desk: Desk, tmp_path: Path) -> None:
-    did = desk.register(2)
+    did = desk.register(2, CHILDS_BIRTH)
     appoint = f"patient appoint-guardian {did} --guardian pia --scope read --scope consent --until 365d"
     assert desk.refusal(appoint, 2) == desk.refusal(f"{appoint} --seen other", 2) == "usage"
     assert desk(f"{appoint} --seen birth-certificate --checked-by Carla --yes")["attested_by"] == ["north"]

@@ -10,7 +10,7 @@ from caretrace.keys.did import parse_did
 from caretrace.protocol.versions import RELEASED
 from node.hospital.people.linked_charts import ChartLink
 from tests.support.deaths import record_death
-from tests.support.fixtures.claiming_charts_fixtures import Desk
+from tests.support.fixtures.claiming_charts_fixtures import CHILDS_BIRTH, Desk
 from tests.support.operated_nodes import operated
 
 
@@ -72,6 +72,34 @@ def test_a_parent_needs_a_court_order_to_act_beyond_the_18th_birthday(desk: Desk
     assert desk(f"{appoint} --until 4d --seen birth-certificate")["attested_by"] == ["north"]
     assert desk(f"{appoint} --until 365d --seen court-order")["attested_by"] == ["north"]
     assert "appoint-guardian" in [each["action"] for each in desk(f"audit patient {child}")["entries"]]
+
+
+@pytest.mark.parametrize(
+    ("mrn", "seen", "is_ground"),
+    [
+        (20, "birth-certificate", False),
+        (21, "photo-id", False),
+        (22, "known-to-staff", False),
+        (23, "court-order", True),
+        (24, "other", True),
+        (25, "signed-form", True),
+    ],
+)
+def test_an_adult_gets_a_guardian_only_on_a_legal_ground(desk: Desk, mrn: int, seen: str, is_ground: bool) -> None:
+    mother = desk.register(mrn)
+    appoint = f"patient appoint-guardian {mother} --guardian paul --scope read --until 2060-01-01 --seen {seen}"
+
+    if is_ground:
+        assert desk(f"{appoint} --checked-by Carla --yes")["attested_by"] == ["north"]
+    else:
+        assert desk.refusal(f"{appoint} --checked-by Carla --yes", 4) == "guardian.of_age"
+
+
+def test_a_childs_own_form_is_no_ground(desk: Desk) -> None:
+    child = desk.register(26, CHILDS_BIRTH)
+    appoint = f"patient appoint-guardian {child} --guardian paul --scope read --until 2060-01-01 --seen signed-form"
+
+    assert desk.refusal(f"{appoint} --checked-by Carla --yes", 4) == "guardian.of_age"
 
 
 def test_nobody_claims_a_dead_patients_chart_until_the_death_is_corrected(

@@ -12,7 +12,7 @@ from caretrace.protocol.ids import IdKind
 from node.hospital.people.linked_charts import ChartLink
 from tests.cli.conftest import enrol
 from tests.support.audit_trail_ledger import holder
-from tests.support.fixtures.claiming_charts_fixtures import CHECKED, Desk
+from tests.support.fixtures.claiming_charts_fixtures import CHECKED, CHILDS_BIRTH, Desk
 from tests.support.operated_nodes import operated
 from tests.support.program import PATIENCE_S
 
@@ -35,7 +35,7 @@ def ask(desk: Desk, node: str, path: str, **body: object) -> Json:
 
 
 def ward_of_pia(desk: Desk, mrn: int) -> str:
-    ward = desk.register(mrn)
+    ward = desk.register(mrn, CHILDS_BIRTH)
     desk(f"patient appoint-guardian {ward} --guardian pia --scope read --scope consent --until 9d {CHECKED} --yes")
     return ward
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from node.formats.fhir.mrn import DESK_SYSTEM
-from tests.support.fixtures.claiming_charts_fixtures import CHECKED, Desk
+from tests.support.fixtures.claiming_charts_fixtures import CHECKED, CHILDS_BIRTH, Desk
 from tests.support.operated_nodes import operated
 
 pytestmark = pytest.mark.slow
@@ -25,7 +25,7 @@ def desk(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Desk]:
 
 
 def child_of_both(desk: Desk, number: int) -> str:
-    child = desk.register(number)
+    child = desk.register(number, CHILDS_BIRTH)
     rights = f"--scope read --scope consent --until 9d {CHECKED} --yes"
     for name in ("dad", "mum"):
         desk(f"patient appoint-guardian {child} --guardian {name} {rights}")

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import test from 'node:test';
 
-import { dayOfAge, numberOf, taskFor } from '../../../node/web/pages/staff/desk_rules.js';
+import { dayOfAge, isChild, numberOf, taskFor } from '../../../node/web/pages/staff/desk_rules.js';
 import { recordsOf, stateOf, TOPICS } from '../../../node/web/pages/topics.js';
 
 const topic = (name) => TOPICS.find((each) => each.name === name);
@@ -73,6 +73,11 @@ test('a second hospital confirms a recovery only for the account that is matched
 test('a parent acts until the 18th birthday, and for an adult the clerk must choose a day', () => {
   const days = ['2020-03-01', '2020-02-29', '2008-12-27', '1950-02-03', '2020', null].map((born) => dayOfAge(born, '2026-12-27'));
   assert.deepEqual(days, ['2038-03-01', '2038-03-01', '', '', '', '']);
+});
+
+test('the desk offers a birth certificate only for somebody who may be a child', () => {
+  const born = ['2020-03-01', '2008-12-28', '2008-12', '2008', '2008-12-27', '2008-11', '1950', null];
+  assert.deepEqual(born.filter((each) => isChild(each, '2026-12-27')), born.slice(0, 4));
 });
 
 test('the desk shows a number without its system, and no id of a FHIR server', () => {

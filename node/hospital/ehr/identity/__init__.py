@@ -12,6 +12,7 @@
 | ``matched_charts`` | tells readers of a chart's matches |
 | ``person_charts`` | lists a chart and its matches at the same time |
 | ``activation`` | lets a patient add a matched chart to her account by letter; ``activation_upkeep`` ends that |
+| ``guardian_grounds`` | requires a legal ground of an adult's guardian, and finds those without one |
 | ``partner_mrns`` | finds a chart by its patient's MRN at a partner |
 | ``mrn_moves`` | moves MRNs with their records to another chart |
 | ``retired_charts`` | applies a surviving chart's corrections to the charts that a merge has retired |

@@ -8,8 +8,8 @@ import { day, words, wordsWith } from '../../words/words.js';
 import { html } from '../template.js';
 import { doing, h, say } from '../view.js';
 import { factsOf, fileOf, FILES, finder, nameOf, put, typedIn } from './desk_people.js';
-import { dayOfAge } from './desk_rules.js';
-import { checkFields, needsSecond, noteCheck } from './unclaimed.js';
+import { dayOfAge, isChild } from './desk_rules.js';
+import { checkFields, groundFields, needsSecond, noteCheck } from './unclaimed.js';
 
 /** @typedef {import('./desk_rules.js').Person} Person */
 
@@ -58,6 +58,8 @@ export function familySteps(here, { person: parent, file: parentsFile }) {
 function appointment(here, parent, child, place, age) {
   const { me, network } = here;
   const names = { parent: nameOf(parent), child: nameOf(child) };
+  const today = new Date(nowS() * 1000).toISOString().slice(0, 10);
+  const isMinor = isChild(child.birth_date, today);
   const appoint = doing(async (/** @type {HTMLFormElement} */ form) => {
     const untilS = Date.parse(`${typedIn(form).until}T00:00`) / 1000;
     if (!(untilS > nowS())) throw new Trouble('delegation.period_over', 'the day is over');
@@ -77,10 +79,10 @@ function appointment(here, parent, child, place, age) {
     place.focus();
   });
   return html`<form class="stack" id="parent" @submit=${appoint}>
-    <p>${words('family.may', names)} ${age === undefined ? '' : words('family.private', { age })}</p>
+    <p>${words('family.may', names)} ${age === undefined || !isMinor ? '' : words('family.private', { age })}</p>
     <label class="field">${words('family.until')}<span class="soft">${words('family.untilHint')}</span>
-      <input type="date" name="until" required value=${dayOfAge(child.birth_date, new Date(nowS() * 1000).toISOString().slice(0, 10))}></label>
-    ${checkFields(here, ['birth-certificate', 'court-order'])}
+      <input type="date" name="until" required value=${dayOfAge(child.birth_date, today)}></label>
+    ${isMinor ? checkFields(here, ['birth-certificate', 'court-order']) : groundFields(here)}
     <div class="row"><button class="main" id="appoint">${words('family.appoint', names)}</button></div>
   </form>`;
 }

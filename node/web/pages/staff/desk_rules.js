@@ -57,6 +57,13 @@ export function dayOfAge(born, today) {
 }
 
 /**
+ * Whether somebody is surely or possibly under age. Without a birth date, nobody counts as a child.
+ * @param {string | null} born A day, a month or a year.
+ * @param {string} today
+ */
+export const isChild = (born, today) => !!born && born.padEnd(10, '~') > `${Number(today.slice(0, 4)) - ADULT_YEARS}${today.slice(4)}`;
+
+/**
  * The hospital's number as people know it, without its system.
  * @param {Person} person
  */

@@ -18,9 +18,24 @@ export const clerkField = ({ me }) => (me.isByLogin ? omitted : plainField('by',
  * @param {any} here
  * @param {string[]} kinds
  */
-export const checkFields = (here, kinds, warning = 'unclaimed.onlyGuard') => html`<p class="card alarm only-guard">${words(warning)}</p>
+export const checkFields = (here, kinds, warning = 'unclaimed.onlyGuard') =>
+  evidenceFields(here, [...kinds, 'known-to-staff', 'other'].map((kind) => [kind, kind]), warning);
+
+/**
+ * The same for an adult's guardian, who must show a legal ground.
+ * @param {any} here
+ */
+export const groundFields = (here) =>
+  evidenceFields(here, [['court-order', 'court-order'], ['other', 'like-document'], ['signed-form', 'signed-form']], 'unclaimed.onlyGuard');
+
+/**
+ * @param {any} here
+ * @param {string[][]} choices Each has the evidence that is stored, and the name of its words.
+ * @param {string} warning
+ */
+const evidenceFields = (here, choices, warning) => html`<p class="card alarm only-guard">${words(warning)}</p>
   <fieldset><legend>${words('unclaimed.seen')}</legend>
-    ${[...kinds, 'known-to-staff', 'other'].map((kind) => choice('evidence', kind, words(`unclaimed.seen.${kind}`)))}</fieldset>
+    ${choices.map(([evidence, name]) => choice('evidence', evidence, words(`unclaimed.seen.${name}`)))}</fieldset>
   ${clerkField(here)}`;
 
 /**

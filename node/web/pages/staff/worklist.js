@@ -23,6 +23,8 @@ import { numberOf } from './desk_rules.js';
  */
 
 const WORKLIST = `${FILES}/worklist`;
+/** @type {Record<string, string[]>} The columns of the kinds that do not compare two hospitals' entries. */
+const HEADS = { overlay: ['before', 'reported'], message: ['before', 'reported'], guardian_ground: ['patient', 'guardian'] };
 // A task may be on the page twice, so its id cannot name its question.
 let questions = 0;
 
@@ -190,8 +192,7 @@ function traitName(trait) {
  * @param {Entry[]} entries
  */
 function sideBySide({ names }, { kind, agrees }, entries) {
-  const heads = ['overlay', 'message'].includes(kind) ? [words('worklist.before'), words('worklist.reported')]
-    : entries.map(({ member }) => names.hospital(member));
+  const heads = HEADS[kind]?.map((head) => words(`worklist.${head}`)) ?? entries.map(({ member }) => names.hospital(member));
   /** @type {(label: string, valueOf: (entry: Entry) => string | null | undefined, absent?: string) => unknown} */
   const row = (label, valueOf, absent = '–') => (entries.some(valueOf)
     ? html`<tr><th scope="row">${words(label)}</th>${entries.map((entry) => html`<td>${valueOf(entry) || absent}</td>`)}</tr>` : omitted);

@@ -334,7 +334,7 @@ async def test_each_of_two_hospitals_checks_for_itself(town: Town) -> None:
 
 
 async def test_a_parent_gets_the_file_of_a_child_after_the_same_check(town: Town) -> None:
-    did = await town.register()
+    did = await town.register(person=Demographics("Una", "Meyer", "2024-02-09"))
     appointment = AppointGuardian(did, PIA.key, ("read", "consent"), town.chain.time_s + 86_400)
 
     assert await town.sign(appointment, "north") == "north: claim.not_checked"

@@ -367,7 +367,7 @@ async def test_the_login_says_who_has_checked_a_claim_and_the_desk_signs_for_no_
         ward = Ward(MemberNode("south", tmp_path / "south", chain), chain, provider)
         new = Actor("una at the desk")
         ward.node.registrar.is_on = True
-        did, _ = await ward.node.registrar.register(["urn:south|1"], Demographics("Una", "Meyer", "1951-02-09"))
+        did, _ = await ward.node.registrar.register(["urn:south|1"], Demographics("Una", "Meyer", "2024-02-09"))
         check = {"patient": encode_did(did), "key": encode_did(new.key), "evidence": "photo-id", "by": "Somebody Else"}
         claim = ward.call(FinishRecovery(did, new.sealing_key), new)
         parent = AppointGuardian(did, new.key, ("read",), chain.time_s + 3600)
