@@ -1,4 +1,4 @@
-"""The previous release would misread what today's stores, so it refuses today's homes, backups and journals."""
+"""Release 0.14.1 would misread what today's stores, so it refuses today's homes, backups and journals."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
@@ -10,7 +10,7 @@ from node.hospital.backup.journal.restore_point import read_restore_point
 from node.hospital.backup.sets import BackupFolder
 from node.settings.home import Home
 from tests.support.own_backups import back_up_with_a_journal, keep_only_the_first_backup, new_backup_key
-from tests.support.past_release import PREVIOUS, past_release
+from tests.support.past_release import RELEASE_0_14_1, past_release
 from tests.support.running_network import RunningNetwork, installed_program, running_network, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -32,12 +32,13 @@ class Upgraded:
 @pytest.fixture(scope="module")
 def upgraded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Upgraded]:
     folder = tmp_path_factory.mktemp("r") / "net"
-    with running_network(folder, "--no-people", program=past_release(PREVIOUS).program) as old:
+    with running_network(folder, "--no-people", program=past_release(RELEASE_0_14_1).program) as old:
         new = replace(old, program=installed_program())
         old.enrol()
         back_up_with_a_journal(old, "north", folder.parent / "backups", new_backup_key(old))
         record = old.add_record()
-        new.restart("north")
+        old.ask("testnet", "down")
+        new.ask("testnet", "up")
         (later := folder.parent / "later.txt").write_text("Written after the upgrade.")
         new.ask("record", "add", str(later), "--patient", "pia", "--category", "document", "--node", "north")
         new.ask("stop", "--force", "--home", str(new.place("north").home))
@@ -57,7 +58,7 @@ def test_only_todays_release_replays_the_journal_beyond_the_upgrade(upgraded: Up
     assert (new_point.gap, new_point.until_ms > old_point.until_ms) == ("", True)
 
 
-def test_the_previous_release_neither_makes_nor_restores_a_backup_of_an_upgraded_home(
+def test_an_earlier_release_neither_makes_nor_restores_a_backup_of_an_upgraded_home(
     upgraded: Upgraded, tmp_path: Path
 ) -> None:
     recipient = upgraded.new.ask("backup", "key", str(tmp_path / "key"), "--no-passphrase")["recipient"]
@@ -75,7 +76,7 @@ def test_the_previous_release_neither_makes_nor_restores_a_backup_of_an_upgraded
     assert not (tmp_path / "home" / "config.toml").exists()
 
 
-def test_the_previous_release_serves_nothing_of_an_upgraded_home_and_leaves_it_whole(upgraded: Upgraded) -> None:
+def test_an_earlier_release_serves_nothing_of_an_upgraded_home_and_leaves_it_whole(upgraded: Upgraded) -> None:
     old, new = upgraded.old, upgraded.new
     read = ("record", "get", upgraded.record, "--purpose", "PATRQT", "--as", "pia", "--node", "north")
 
