@@ -92,15 +92,8 @@ from cli.summary import StatusMark, Summary, format_count
 from node.formats.fhir.mrn import Mrn
 from node.hospital.access_log.viewers import OPERATORS_SCRIPT, operator_named
 from node.hospital.access_log.waiting_entries import WaitingEntries, leave_waiting_entries
-from node.hospital.ehr.fhir.bulk import (
-    JOB,
-    MANIFEST,
-    BulkExportFileIndex,
-    BulkExportRequest,
-    InvalidExportError,
-    fetch_export,
-    patients_in_download,
-)
+from node.hospital.ehr.fhir.bulk import BulkExportFileIndex, BulkExportRequest, fetch_export, patients_in_download
+from node.hospital.ehr.fhir.export_folders import JOB, MANIFEST, InvalidExportError
 from node.hospital.ehr.fhir.checks import check_chart_searches, check_name_and_birth_search
 from node.hospital.ehr.fhir.client import EhrClient, EhrError, EhrRefusedError
 from node.hospital.ehr.fhir.patients import PatientIdentityError, find_person_by_mrns, merge_survivor_of
@@ -618,8 +611,9 @@ def ingest_bulk_export(
 ) -> CommandResult:
     """Ingest a Bulk Data export of any number of patients, and withdraw what it reports as deleted.
 
-    EXPORT is a folder of NDJSON files, or one of them. Patients who have no chart here are counted and left out, unless
-    the node registers them without a key. You can import an export again. Exits with 1 if something was refused.
+    EXPORT is a folder of NDJSON files, with its subfolders deleted and error, or one file. A folder that has less than
+    its manifest.json lists is refused. Patients who have no chart here are counted and left out, unless the node
+    registers them without a key. You can import an export again. Exits with 1 if something was refused.
 
     An export is whole if it has patients, and the request in its manifest.json has a query without _since. Without such
     a query, an export with patients and no deletions reports missing records, but cannot withdraw them. If it has only
@@ -652,6 +646,7 @@ def ingest_bulk_export(
         "withdrawn": withdrawn,
         "faults": index.faults,
         "fault_count": index.fault_count,
+        "unread": index.unread,
         "changes": [msgspec.to_builtins(each) | {"patients": count} for each, count in changes.items()],
     }
     lines = [f"{count} patients {_standing(name)}" for name, count in standings.items()]
@@ -662,6 +657,7 @@ def ingest_bulk_export(
     ]
     notes += [f"{format_count(count, 'patient')}, {change}" for change, count in changes.items()]
     notes += [*map(printable, index.faults), *([f"{index.fault_count} lines were left out"] if index.faults else ())]
+    notes += [printable(f"not read, because it is no NDJSON file: {each}") for each in index.unread]
     if withdrawn < len(deleted) and not system:
         notes.append("to withdraw records that caretrace record import has added too, add --system import")
     problems = format_count(refused, "problem") if is_brief() else f"{refused} problems"

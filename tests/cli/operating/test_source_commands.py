@@ -10,7 +10,8 @@ import pytest
 import trio
 
 from caretrace.keys.did import encode_did
-from node.hospital.ehr.fhir.bulk import BulkExportFileIndex, InvalidExportError
+from node.hospital.ehr.fhir.bulk import BulkExportFileIndex
+from node.hospital.ehr.fhir.export_folders import InvalidExportError
 from node.settings.home import Home, load_config
 from node.summary_definition import EHR_SEARCHES
 from tests.support.ehr_network import FOR_SOUTH
@@ -254,6 +255,81 @@ def exported(network, tmp_path):
 
     run.did = did
     return run
+
+
+def saved_by_a_client(folder: Path, day: int, files: dict, request: str = WHOLE, *, counts: bool = True) -> str:
+    """Writes a folder as SMART's client does, with a manifest that lists each file."""
+    manifest = {"transactionTime": f"2026-12-0{day}T00:00:00Z", "request": f"https://ehr.example/{request}"}
+    for name, resources in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        write(folder / name, *resources)
+        listed = {"type": resources[0]["resourceType"], "url": f"https://ehr.example/files/{name}"}
+        listed |= {"count": len(resources)} if counts else {}
+        manifest.setdefault(name.rpartition("/")[0] or "output", []).append(listed)
+    (folder / "manifest.json").write_text(json.dumps(manifest))
+    return str(folder)
+
+
+DELETION = {"resourceType": "Bundle", "entry": [{"request": {"method": "DELETE", "url": "Condition/c1"}}]}
+FAILURE = {"resourceType": "OperationOutcome", "issue": [{"severity": "error", "diagnostics": f"{ALLERGY} has failed"}]}
+
+
+def test_deletions_and_errors_in_subfolders_count_and_so_do_files_without_an_ending(network, exported, tmp_path):
+    first = saved_by_a_client(tmp_path / "1", 1, {"1.Patient.ndjson": [PIA], "a81f": [NO_ALLERGY], "c.json": [ASTHMA]})
+    (tmp_path / "1" / "attachments").mkdir()
+    write(tmp_path / "1" / "c.ndjson.bak", entry("Condition", "c2", "Gout"))
+    assert network.ask("source", "import", first, *NORTH)["unread"] == ["attachments", "c.ndjson.bak"]
+    assert standings(network, exported.did) == [("allergy", False), ("condition", False)]
+
+    changes = saved_by_a_client(tmp_path / "2", 2, {"deleted/1.ndjson": [DELETION]}, "$export?_since=2026-12-01T00:00:00Z")
+    network.ask("source", "import", changes, *NORTH)
+    failed = saved_by_a_client(tmp_path / "3", 3, {"1.Patient.ndjson": [PIA], "error/1.ndjson": [FAILURE]})
+    done = network.run("source", "import", failed, "--missing", "withdraw", *NORTH)
+
+    assert (done.exit_code, "error/1.ndjson, line 1: the EHR reports" in done.output) == (1, True)
+    assert standings(network, exported.did) == [("allergy", False), ("condition", True)]
+    (gap,) = network.ask("record", "list", "--patient", exported.did, *NORTH)["incomplete"]
+    assert (gap["cause"], gap["types"]) == ("refused", [ALLERGY])
+
+
+@pytest.mark.parametrize(
+    ("name", "rest", "counts", "words"),
+    [
+        ("c1.ndjson", [ASTHMA], True, "2 of the 3 lines with Condition"),
+        ("c2.ndjson", None, False, "1 of the 2 files with Condition"),
+        ("deleted/1.ndjson", None, True, "0 of the 1 lines with deletions"),
+        ("error/1.ndjson", None, False, "0 of the 1 files with errors"),
+    ],
+)
+def test_a_folder_with_less_than_its_manifest_lists_is_refused(tmp_path, name, rest, counts, words):
+    files = {"c1.ndjson": [ASTHMA] * 2, "c2.ndjson": [ASTHMA], "deleted/1.ndjson": [DELETION], "error/1.ndjson": [FAILURE]}
+    saved_by_a_client(folder := tmp_path / "export", 1, files, counts=counts)
+    BulkExportFileIndex(folder, tmp_path / "whole.db").close()
+    (folder / name).unlink()
+    if rest:
+        write(folder / name, *rest)
+
+    with pytest.raises(InvalidExportError, match=words):
+        BulkExportFileIndex(folder, tmp_path / "index.db")
+
+
+def test_one_page_of_a_manifest_withdraws_nothing(exported):
+    exported(1, PIA, ASTHMA)
+
+    assert exported(2, PIA, request=f"{WHOLE}&allowPartialManifests=true", options=("--missing", "withdraw"))[0] == 2
+
+
+def test_a_type_that_the_feed_stores_needs_no_export(tmp_path):
+    feed = '[source]\nmllp = "127.0.0.1:2575"\nmllp_authority = "NORTH"\nmllp_store = ["ADT", "oru"]'
+    with operated(tmp_path, names=("north",), settings=f'patient_number_system = "{SYSTEM}"\n{feed}') as network:
+        link(network, "4711")
+        other = link(network, "4712")
+        network.chain.grant(Actor("4712"), FOR_SOUTH)
+        network.ask("source", "import", write(tmp_path / "a.ndjson", PIA, ASTHMA), *NORTH)
+
+        (gap,) = network.ask("record", "list", "--patient", other, *NORTH)["incomplete"]
+
+    assert {ALLERGY, "Encounter", "Observation", "Immunization"} & {*gap["types"]} == {"Immunization"}
 
 
 def test_a_type_that_has_failed_is_a_gap_until_an_export_covers_it(exported):

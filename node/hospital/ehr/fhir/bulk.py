@@ -3,7 +3,8 @@
 An export is a *job* at the EHR. The client starts it, polls until the EHR returns a *manifest* with the addresses of
 the files, and downloads those. They are NDJSON: one resource on each line. The folder keeps the job's address in
 ``job.txt`` until all is done, so the same command continues after an interruption, and an import refuses such a folder.
-The stored manifest has only the export's time and request, because the addresses may be secrets.
+The stored manifest has the files' own names in place of their addresses, which may be secrets. ``export_folders``
+finds the files of any client's folder, and compares them with the manifest.
 
 An export has one file for each type, with all patients mixed. The index has only ids and offsets, no content. So a
 large export is imported patient by patient, without being in memory.
@@ -34,10 +35,10 @@ from urllib.parse import parse_qsl, quote, urlencode, urljoin, urlsplit
 import msgspec
 
 from caretrace.keys.private_file import private_writer, write_private
-from caretrace.paths import exists, glob, is_dir
+from caretrace.paths import exists, glob, is_file
 from caretrace.protocol.codes import CATEGORIES
 from caretrace.protocol.dates import parse_iso_time
-from caretrace.text import EncodingError, decode_text
+from caretrace.text import EncodingError, decode_text, printable
 from node.formats.analysis.bundles import INLINED_TYPES
 from node.formats.analysis.classification import PEOPLE_AND_PLACES
 from node.formats.analysis.identity_keys import to_relative_reference, without_version
@@ -55,6 +56,16 @@ from node.hospital.ehr.fhir.client import (
     decode_ehr_response,
     referenced_resource_ids,
 )
+from node.hospital.ehr.fhir.export_folders import (
+    JOB,
+    MANIFEST,
+    ExportManifest,
+    InvalidExportError,
+    ManifestFile,
+    find_shortfall,
+    list_export_folder,
+    type_in_line,
+)
 from node.hospital.ehr.fhir.outcomes import issue_message, issues_of, may_have_missing_results
 from node.hospital.ehr.fhir.patients import EhrPerson
 from node.hospital.ehr.fhir.presets import SUPPLEMENTARY_TYPES
@@ -63,28 +74,10 @@ from storage.sqlite import FileSchema
 
 # --- Fetching ---------------------------------------------------------------------------------------------------------
 
-MANIFEST = "manifest.json"
-"""It is written last, so a folder with ``JOB`` and without it has only a part of an export."""
-JOB = "job.txt"
 _REQUEST = "request.txt"
 """What the job was started with, which the call that continues it may not repeat. Older releases did not store it."""
 POLL_S_MAX = 60.0
 FAILED_POLLS_MAX = 10
-
-
-class _File(msgspec.Struct):
-    url: str
-    count: int | None = None
-
-
-class _Manifest(msgspec.Struct, rename="camel", kw_only=True):
-    transaction_time: str
-    request: str = ""
-    requires_access_token: bool = True
-    output: list[_File] | None = None
-    deleted: list[_File] | None = None
-    error: list[_File] | None = None
-    link: list[dict[str, Any]] | None = None
 
 
 class BulkExportRequest(NamedTuple):
@@ -120,26 +113,23 @@ def fetch_export(
         write_private(job, urljoin(url, reply.headers["Content-Location"]).encode(), replace=False)
         write_private(started_with, url.encode(), replace=True)
     body = _finished(ehr, job.read_text(), sleep).body
-    manifest = decode_ehr_response(body, _Manifest, "the manifest of an export")
-    if any(each.get("relation") == "next" for each in manifest.link or ()):
+    manifest = decode_ehr_response(body, ExportManifest, "the manifest of an export")
+    if manifest.has_next_page:
         raise EhrRefusedError("the EHR has split the export's manifest into pages, which is not supported")
-    lists = {"output": manifest.output, "deleted": manifest.deleted, "error": manifest.error}
-    files = {f"{kind}-{place}.ndjson": each for kind, some in lists.items() for place, each in enumerate(some or (), 1)}
-    for name, each in files.items():
-        if not exists(folder / name):
-            with private_writer(folder / name, replace=False) as file, _naming_refusal("the download of a file"):
-                ehr.download(each.url, file, with_token=manifest.requires_access_token)
-        _require_count(folder / name, each.count)
+    lists = {
+        kind: [_download(ehr, manifest, each, folder / f"{kind}-{place}.ndjson") for place, each in enumerate(some, 1)]
+        for kind, some in manifest.lists.items()
+    }
     own_request = started_with.read_text() if exists(started_with) else ""
-    # The addresses of the files may be secrets. Some EHRs repeat the request without its query.
-    kept = {"transactionTime": manifest.transaction_time, "request": own_request or manifest.request}
+    # Some EHRs repeat the request without its query.
+    kept = {"transactionTime": manifest.transaction_time, "request": own_request or manifest.request, **lists}
     write_private(folder / MANIFEST, msgspec.json.encode(kept), replace=True)
     # This only tells the EHR that it may remove its files. They expire anyway.
     with suppress(EhrError):
         ehr.request(job.read_text(), method="DELETE")
     job.unlink()
     started_with.unlink(missing_ok=True)
-    return manifest.transaction_time, len(files)
+    return manifest.transaction_time, sum(map(len, lists.values()))
 
 
 def patients_in_download(folder: Path, system: str) -> list[str]:
@@ -194,18 +184,21 @@ def _naming_refusal(request: str) -> Iterator[None]:
         raise EhrRefusedError(f"{request} is refused: {error}", error.status, error.issues) from None
 
 
-def _require_count(path: Path, count: int | None) -> None:
-    if count is not None:
-        with path.open("rb") as file:
-            found = sum(bool(line.strip()) for line in file)
-        if found < count:
-            path.unlink()
-            raise EhrError(f"a file of the export has {found} lines, but the EHR has announced {count}")
+def _download(ehr: EhrClient, manifest: ExportManifest, listed: ManifestFile, path: Path) -> ManifestFile:
+    """Fetch a file unless the folder has it, and return its entry for the stored manifest."""
+    if not exists(path):
+        with private_writer(path, replace=False) as file, _naming_refusal("the download of a file"):
+            ehr.download(listed.url, file, with_token=manifest.requires_access_token)
+    with path.open("rb") as saved:
+        found = sum(bool(line.strip()) for line in saved)
+    if found < (listed.count or 0):
+        path.unlink()
+        raise EhrError(f"a file of the export has {found} lines, but the EHR has announced {listed.count}")
+    return ManifestFile(path.name, listed.type, found)
 
 
 # --- Sorting ----------------------------------------------------------------------------------------------------------
 
-SUFFIXES = (".ndjson", ".jsonl")
 PARCEL_RESOURCES_MAX = 500
 PARCEL_BYTES_MAX = 16 << 20
 FAULTS_SHOWN = 20
@@ -213,7 +206,8 @@ _RANKS = {"EpisodeOfCare": 0, "Encounter": 1, "AllergyIntolerance": 2, "Diagnost
 """Stays and reports come first, because they pass their labels on."""
 _KINDS = {*CHART_TYPES, *SUPPLEMENTARY_TYPES, *(kind for each in CATEGORIES.values() for kind in each.resource_types)}
 _KINDS -= {"Bundle"}  # In an export, it lists deletions.
-_NARROWING = ("_since", "_until", "_typeFilter")
+_NARROWING = ("_since", "_until", "_typeFilter", "allowPartialManifests")
+"""With the last, each page of the manifest has a folder of its own, and the last page looks like a whole export."""
 ALL_KINDS = "Patient"
 _SCHEMA = FileSchema(
     """
@@ -224,10 +218,6 @@ _SCHEMA = FileSchema(
     pragmas=("synchronous = OFF",),
     is_journaled=False,
 )
-
-
-class InvalidExportError(Exception):
-    """The files are not a valid Bulk Data export."""
 
 
 class ExportScope(NamedTuple):
@@ -249,6 +239,7 @@ class BulkExportFileIndex:
         faults: the first unusable lines and errors of the EHR; ``fault_count`` counts all.
         failures: the first fault of each incomplete type. The key is ``ALL_KINDS`` if a fault names no type.
         skipped: how many resources belong to no patient, by type.
+        unread: the files and folders that are no NDJSON.
         extent: what the export covers. Without a manifest, its time is that of its oldest file.
     """
 
@@ -256,29 +247,24 @@ class BulkExportFileIndex:
         """Read a file, or all NDJSON files of a folder. They are in UTF-8, unless ``encoding`` names another.
 
         Raises:
-            InvalidExportError: there is none, or one is compressed or in UTF-16.
+            InvalidExportError: there is none, one is compressed or in UTF-16, or the manifest lists more.
         """
         self._encoding = encoding
-        listed = sorted(path.iterdir()) if is_dir(path) else []
-        self._paths = [each for each in listed if _is_export_file(each)] if listed else [path]
-        if packed := [each.name for each in listed if each.suffix.lower() in (".gz", ".zip")]:
-            raise InvalidExportError(f"{path} has the compressed file {packed[0]}; unpack it first")
-        if path / JOB in listed:
-            raise InvalidExportError(f"{path} has only a part of an export; run caretrace source export again")
-        if path / MANIFEST not in listed and (not self._paths or is_dir(self._paths[0])):
-            raise InvalidExportError(f"{path} contains no .ndjson file")
+        self._paths, self.unread = list_export_folder(path)
+        self._folder = path.parent if is_file(path) else path
         self.faults = list[str]()
         self.fault_count = 0
         self.skipped = Counter[str]()
         self.failures = dict[str, str]()
         self._kinds = set[str]()
-        has_manifest = path / MANIFEST in listed
-        self.extent = _extent_in(path / MANIFEST) if has_manifest else ExportScope(min(map(_changed_ms, self._paths)))
+        manifest, self.extent = _read_manifest(path / MANIFEST) if is_file(path / MANIFEST) else (None, self._own_age())
         self._database = _SCHEMA.open(index_file)
         try:
             with self._database:
-                for number in range(len(self._paths)):
-                    self._read_file(number)
+                line_counts = [*map(self._read_file, range(len(self._paths)))]
+            if manifest and (shortfall := find_shortfall(manifest, line_counts)):
+                unread = f" (not read: {', '.join(self.unread[:FAULTS_SHOWN])})" if self.unread else ""
+                raise InvalidExportError(printable(f"{path} is incomplete: {shortfall}{unread}; download it again"))
         except BaseException:
             self.close()
             raise
@@ -346,8 +332,13 @@ class BulkExportFileIndex:
     def _rows(self, query: str, *values: object) -> sqlite3.Cursor:
         return self._database.execute(query, values)
 
-    def _read_file(self, file_index: int) -> None:
+    def _own_age(self) -> ExportScope:
+        return ExportScope(min(each.stat().st_mtime_ns // 1_000_000 for each in self._paths))
+
+    def _read_file(self, file_index: int) -> Counter[str]:
+        """Index a file, and count its lines by their type."""
         path = self._paths[file_index]
+        counts = Counter[str]()
         with path.open("rb") as file:
             if file.peek(4).startswith((b"\x1f\x8b", b"PK\x03\x04")):
                 raise InvalidExportError(f"{path} is a compressed file; unpack it first")
@@ -359,20 +350,25 @@ class BulkExportFileIndex:
                 if len(line) > RESOURCE_BYTES_MAX:
                     raise InvalidExportError(f"{path} has a line of more than {RESOURCE_BYTES_MAX} bytes")
                 place += 1
+                resource = None
                 try:
                     if content := _plain(line, self._encoding):
-                        self._add(msgspec.json.decode(content, type=dict[str, Any]), (file_index, start, len(line)))
+                        resource = msgspec.json.decode(content, type=dict[str, Any])
+                        counts[str(resource.get("resourceType", ""))] += 1
+                        self._add(resource, (file_index, start, len(line)))
                 except (ValueError, RecursionError) as error:
-                    self._add_fault(f"{path.name}, line {place}: {sanitise_text(str(error))}", line)
+                    counts[""] += resource is None
+                    name = path.relative_to(self._folder)
+                    self._add_fault(f"{name}, line {place}: {sanitise_text(str(error))}", line)
                 start += len(line)
+        return counts
 
     def _add_fault(self, fault: str, line: bytes) -> None:
         """Record a line that cannot be used. Its type has failed, or the types that an error of the EHR names."""
         self.fault_count += 1
         self.faults += [fault][: FAULTS_SHOWN - len(self.faults)]
-        text = line[:65536].decode(errors="replace")
-        stated = re.findall(r'"resourceType"\s*:\s*"(\w+)"', text)[:1]
-        named = re.findall(r"\w+", text) if stated == ["OperationOutcome"] else stated
+        stated = type_in_line(line)
+        named = re.findall(r"\w+", line[:65536].decode(errors="replace")) if stated == "OperationOutcome" else [stated]
         for kind in _KINDS.intersection(named) or [ALL_KINDS]:
             self.failures.setdefault(kind, fault)
 
@@ -412,34 +408,30 @@ class BulkExportFileIndex:
             self._rows("REPLACE INTO deleted VALUES (?)", name)
 
 
-def _extent_in(path: Path) -> ExportScope:
+def _read_manifest(path: Path) -> tuple[ExportManifest, ExportScope]:
     try:
-        manifest = decode_ehr_response(path.read_bytes(), _Manifest, "the manifest of an export")
-        time_ms = _time_ms(manifest.transaction_time)
-        request = urlsplit(manifest.request)
-        group = request.path.partition("Group/")[2].partition("/")[0]
-        if not request.query:
-            return ExportScope(time_ms, group=group)
-        query = parse_qsl(request.query.replace("+", "%2B"))
-        kinds = [kind.strip() for name, value in query if name == "_type" for kind in value.split(",")]
-        # A filter leaves resources out, as if they had not changed.
-        since = (_time_ms(value) if name == "_since" else time_ms for name, value in query if name in _NARROWING)
-        return ExportScope(time_ms, max(since, default=0), (*sorted({*kinds} & {*_KINDS, "Patient"}),), group)
+        manifest = decode_ehr_response(path.read_bytes(), ExportManifest, "the manifest of an export")
+        return manifest, _extent_of(manifest)
     except (EhrError, ValueError) as error:
         raise InvalidExportError(f"{path} is not the manifest of an export; correct or remove it: {error}") from None
 
 
+def _extent_of(manifest: ExportManifest) -> ExportScope:
+    time_ms = _time_ms(manifest.transaction_time)
+    request = urlsplit(manifest.request)
+    group = request.path.partition("Group/")[2].partition("/")[0]
+    if not (request.query or manifest.has_next_page):
+        return ExportScope(time_ms, group=group)
+    query = [each for each in parse_qsl(request.query.replace("+", "%2B")) if each[1] != "false"]
+    kinds = [kind.strip() for name, value in query if name == "_type" for kind in value.split(",")]
+    # A filter or a further page leaves resources out, as if they had not changed.
+    since = [_time_ms(value) if name == "_since" else time_ms for name, value in query if name in _NARROWING]
+    since_ms = time_ms if manifest.has_next_page else max(since, default=0)
+    return ExportScope(time_ms, since_ms, (*sorted({*kinds} & {*_KINDS, "Patient"}),), group)
+
+
 def _time_ms(text: str) -> int:
     return max(int(parse_iso_time(text).timestamp() * 1000), 0)
-
-
-def _is_export_file(path: Path) -> bool:
-    """SMART's export client writes its own log into the folder."""
-    return path.suffix.lower() in SUFFIXES and path.stem.lower() != "log"
-
-
-def _changed_ms(path: Path) -> int:
-    return path.stat().st_mtime_ns // 1_000_000
 
 
 def _plain(line: bytes, encoding: str) -> bytes:

@@ -58,13 +58,15 @@ STALE_POLL_S = 0.025
 STUDY_POLL_S = 0.1
 AGE_CHECK_EVERY_MS = 60_000
 AGE_CHECKS_KEPT = 1024
-_TYPES_BY_FEED = {
+_TYPES_BY_FEED: dict[str, tuple[str, ...]] = {
     "ORU": ("Observation", "DiagnosticReport"),
     "MDM": (DOCUMENT,),
     "VXU": ("Immunization",),
     "RDE": ("MedicationRequest",),
 }
 """The types for which a stored HL7 v2 feed replaces the search. Messages mention other types only in passing."""
+_TYPES_OF_ADT = ("AllergyIntolerance", "Condition", "Encounter", "Procedure")
+"""Without a FHIR server, a stored ADT feed is the source of these."""
 
 log = logging.getLogger("caretrace.source")
 
@@ -217,7 +219,7 @@ class SyncGapReporter:
         return any(map(query.reads, stale))
 
     async def of_exports(self, patient: bytes, query: SyncCoverageQuery) -> ChartSyncCoverage | None:
-        """Return the coverage at a hospital that only imports exports; None before its first import."""
+        """Return the coverage at a hospital that imports exports, and cannot search; None before its first import."""
         if not await self._inventories.has_any():
             return None
         synchroniser = self._synchroniser
@@ -226,7 +228,12 @@ class SyncGapReporter:
         if not wanted:
             return await self._of_unsynced(patient, query)
         kinds = [each for each in wanted if each not in self._ehr.plan.absent]
-        return await self._inventories.coverage(patient, [*kinds, *self._unusual_types(query)])
+        fed = self._types_by_feed(_TYPES_BY_FEED | {"ADT": _TYPES_OF_ADT})
+        return await self._inventories.coverage(patient, [*kinds, *self._unusual_types(query)], fed)
+
+    def _types_by_feed(self, types: Mapping[str, tuple[str, ...]]) -> set[str]:
+        feeds = self._settings.mllp_store if self._settings.mllp != "off" else ()
+        return {kind for feed in feeds for kind in types.get(feed.upper(), ())}
 
     def _unusual_types(self, query: SyncCoverageQuery) -> list[str]:
         """Return the types of a reader's search that the node neither copies, nor expects in every chart."""
@@ -312,8 +319,7 @@ class SyncGapReporter:
     def _left_out(self, wanted: Collection[str]) -> list[str]:
         """Return the readable types that are not fully searched. A document may belong to any category."""
         searched = {*self._synchroniser.kinds} & {*wanted} - {*self._ehr.plan.narrowed}
-        feeds = self._settings.mllp_store if self._settings.mllp != "off" else ()
-        searched.update(kind for feed in feeds for kind in _TYPES_BY_FEED.get(feed.upper(), ()))
+        searched |= self._types_by_feed(_TYPES_BY_FEED)
         usual = (kind for kind in self._synchroniser.triggers.kinds if kind in wanted or kind == DOCUMENT)
         return [kind for kind in usual if kind not in searched and kind not in self._ehr.plan.absent]
 

@@ -98,8 +98,11 @@ class BulkExportReconciler:
             self._has_any = bool(await in_thread(_IMPORTED.open(self._data_keys).get, ONLY, reads_only=True))
         return self._has_any
 
-    async def coverage(self, patient: bytes, kinds: Collection[str]) -> ChartSyncCoverage:
-        """Return the gaps that exports have left in a chart, and the export time of each of ``kinds``."""
+    async def coverage(self, patient: bytes, kinds: Collection[str], fed: Collection[str]) -> ChartSyncCoverage:
+        """Return the gaps that exports have left in a chart, and the export time of each of ``kinds``.
+
+        The types in ``fed`` come by the HL7 v2 feed, so they need no export.
+        """
         own = (await self._progress.of(patient)).problems
         exported = _export_times(await self._progress.copies(patient))
         problems = (*own, *(await self._progress.of(HOSPITAL)).problems)
@@ -110,7 +113,8 @@ class BulkExportReconciler:
                 gaps.append(
                     CoverageGap(cause, () if WHOLE_CHART in named else named, min(each.time_ms for each in found))
                 )
-        unasked = tuple(kind for kind in kinds if kind not in exported and not any(e.concerns([kind]) for e in gaps))
+        uncovered = (kind for kind in kinds if kind not in exported and kind not in fed)
+        unasked = tuple(kind for kind in uncovered if not any(gap.concerns([kind]) for gap in gaps))
         gaps += [CoverageGap("not_copied", unasked)] if unasked else []
         return ChartSyncCoverage(lacks=(*gaps,), read_ms=tuple(each for each in exported.items() if each[0] in kinds))
 

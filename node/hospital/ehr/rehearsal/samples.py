@@ -25,7 +25,7 @@ from node.formats.fhir.file_formats import (
     xml_to_resource,
 )
 from node.formats.text_extraction import ZIP
-from node.hospital.ehr.fhir.bulk import MANIFEST
+from node.hospital.ehr.fhir.export_folders import MANIFEST
 from node.hospital.ehr.hl7.mllp import MESSAGE_BYTES_MAX
 
 _CHUNK_BYTES = 1 << 18
