@@ -93,9 +93,9 @@ from node.formats.fhir.mrn import Mrn
 from node.hospital.access_log.viewers import OPERATORS_SCRIPT, operator_named
 from node.hospital.access_log.waiting_entries import WaitingEntries, leave_waiting_entries
 from node.hospital.ehr.fhir.bulk import BulkExportFileIndex, BulkExportRequest, fetch_export, patients_in_download
-from node.hospital.ehr.fhir.export_folders import JOB, MANIFEST, InvalidExportError
 from node.hospital.ehr.fhir.checks import check_chart_searches, check_name_and_birth_search
 from node.hospital.ehr.fhir.client import EhrClient, EhrError, EhrRefusedError
+from node.hospital.ehr.fhir.export_folders import JOB, MANIFEST, InvalidExportError
 from node.hospital.ehr.fhir.patients import PatientIdentityError, find_person_by_mrns, merge_survivor_of
 from node.settings.config import Config
 from node.settings.home import Home, load_config

@@ -281,7 +281,9 @@ def test_deletions_and_errors_in_subfolders_count_and_so_do_files_without_an_end
     assert network.ask("source", "import", first, *NORTH)["unread"] == ["attachments", "c.ndjson.bak"]
     assert standings(network, exported.did) == [("allergy", False), ("condition", False)]
 
-    changes = saved_by_a_client(tmp_path / "2", 2, {"deleted/1.ndjson": [DELETION]}, "$export?_since=2026-12-01T00:00:00Z")
+    changes = saved_by_a_client(
+        tmp_path / "2", 2, {"deleted/1.ndjson": [DELETION]}, "$export?_since=2026-12-01T00:00:00Z"
+    )
     network.ask("source", "import", changes, *NORTH)
     failed = saved_by_a_client(tmp_path / "3", 3, {"1.Patient.ndjson": [PIA], "error/1.ndjson": [FAILURE]})
     done = network.run("source", "import", failed, "--missing", "withdraw", *NORTH)
@@ -302,7 +304,12 @@ def test_deletions_and_errors_in_subfolders_count_and_so_do_files_without_an_end
     ],
 )
 def test_a_folder_with_less_than_its_manifest_lists_is_refused(tmp_path, name, rest, counts, words):
-    files = {"c1.ndjson": [ASTHMA] * 2, "c2.ndjson": [ASTHMA], "deleted/1.ndjson": [DELETION], "error/1.ndjson": [FAILURE]}
+    files = {
+        "c1.ndjson": [ASTHMA] * 2,
+        "c2.ndjson": [ASTHMA],
+        "deleted/1.ndjson": [DELETION],
+        "error/1.ndjson": [FAILURE],
+    }
     saved_by_a_client(folder := tmp_path / "export", 1, files, counts=counts)
     BulkExportFileIndex(folder, tmp_path / "whole.db").close()
     (folder / name).unlink()
