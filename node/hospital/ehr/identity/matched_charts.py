@@ -148,7 +148,7 @@ class MatchedChartFinder:
         return replace(found, lacks=(*dict.fromkeys((*found.lacks, *(CoverageGap(each, ()) for each in causes))),))
 
     async def _update_links(self, chart: bytes, is_own: bool) -> None:
-        await self._index.discovery.ask_after_emergency(chart)
+        await self._index.discovery.ask_around_emergency(chart)
         if is_own:
             # The merge may be older than her key, or than this release.
             await self._index.request_record_moves(chart)

@@ -366,7 +366,7 @@ async def test_a_match_that_the_desk_has_confirmed_in_an_emergency_ends_with_it(
     await state(north, "ARV|1|A|LOC")
     await south.admit("901", "Ada Berg", national="X123")
     await south.region.settle()
-    monkeypatch.setattr(south.node.ehr.index.discovery, "needs_desk", lambda _: True)
+    monkeypatch.setattr(south.node.ehr.index.discovery, "needs_desk", lambda *_: True)
 
     chain = north.region.chain
     for _ in range(2):
