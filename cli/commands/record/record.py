@@ -34,7 +34,7 @@ from caretrace.answers.record import (
 )
 from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.http import Json, convert_response, from_hex
-from caretrace.client.lookup import call_operation, fetch_member, find_did, find_dids, resolve_id_prefix
+from caretrace.client.lookup import call_operation, fetch_member, fetch_person, find_did, find_dids, resolve_id_prefix
 from caretrace.client.provisions import parse_sensitivity
 from caretrace.client.records import (
     describe_copies,
@@ -76,6 +76,7 @@ from caretrace.text import printable
 from cli.command import CommandGroup, CommandResult
 from cli.commands.record.conversion import await_conversions
 from cli.commands.record.options import chart_option, find_record_in_chart
+from cli.commands.record.selection import FOR_ANOTHER
 from cli.consent_text import format_categories
 from cli.layout import format_fields, format_table, short_id
 from cli.lookup import fetch_hospital_names
@@ -193,6 +194,12 @@ def list_records(session: Session, who: str, linked: bool, with_names: bool) -> 
     copies = [copy for chart in lists for copy in chart.ehr_copies]
     notes = [note for chart in lists for note in chart.notes()]
     notes += [copy.words() for copy in copies]
+    if (
+        (reader := session.caller)
+        and reader not in dids
+        and fetch_person(session, reader, only_keys=True).kind == "patient"
+    ):
+        notes.append(FOR_ANOTHER)
     is_withheld = any(chart.is_withheld for chart in lists)
     fields = {"records": found} | record_lists.gap_json_fields(gaps, copies, is_withheld=is_withheld)
 

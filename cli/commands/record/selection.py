@@ -22,6 +22,9 @@ from caretrace.protocol.codes import CLAIM_PURPOSE, EMERGENCY_CATEGORIES
 from caretrace.text import printable
 from cli.access_log import build_listing_auth_query
 
+FOR_ANOTHER = "You act for the patient, so this list may be incomplete."
+"""It does not depend on whether anything is hidden, because that would tell them so."""
+
 
 @dataclass(frozen=True)
 class RecordSelection:
@@ -32,6 +35,7 @@ class RecordSelection:
         listed: the gaps and limits of all charts together.
         not_granted: the named categories of which the reader was granted nothing.
         refused: the charts of which the ledger permits none of these records. Reading one tells the reader why.
+        is_for_another: the reader is a delegate or a guardian.
     """
 
     categories: set[str]
@@ -39,6 +43,7 @@ class RecordSelection:
     listed: RecordListing
     not_granted: list[str]
     refused: set[str]
+    is_for_another: bool = False
 
     def describe_limits(self) -> str:
         """Say what the reader's grants cover, if that is less than was asked for."""
@@ -53,7 +58,9 @@ class RecordSelection:
         members = ", ".join(dict.fromkeys(gap.member for gap in unsure))
         further = members and f"{len(self.charts)} charts are included. The patient may have more, known to: {members}."
         rest = self.listed._replace(gaps=[gap for gap in self.listed.gaps if gap not in unsure])
-        return [printable(note) for note in (refused, self.describe_limits(), *rest.notes(), further) if note]
+        for_another = FOR_ANOTHER if self.is_for_another else ""
+        notes = (refused, self.describe_limits(), *rest.notes(), further, for_another)
+        return [printable(note) for note in notes if note]
 
     @property
     def refusal(self) -> str:
@@ -86,7 +93,8 @@ def select_records(session: Session, key: Key, patient: str, categories: set[str
     permitted = charts.keys() - lister.refused
     has_whole_chart = any(not listings[did].limits for did in permitted)
     not_granted = _find_not_granted(categories, limits) if limits and not has_whole_chart else []
-    return RecordSelection(categories, charts, listed, not_granted, lister.refused)
+    is_for_another = encode_did(key.did) != patient and (key.file.kind == "patient" or purpose == "FAMRQT")
+    return RecordSelection(categories, charts, listed, not_granted, lister.refused, is_for_another)
 
 
 def _find_not_granted(categories: set[str], limits: tuple[LimitedChart, ...]) -> list[str]:

@@ -6,6 +6,7 @@ import { Chart } from './chart/chart.js';
 import { arrivingRecords, overviewOf } from './gaps.js';
 import { fetchImplants } from './my_implants.js';
 import { RecordFile } from './record_list.js';
+import { incompleteNote } from './records/for_another.js';
 import { fetchHidden, HiddenMarks } from './records/hidden_marks.js';
 import { fetchNewest } from './records/news.js';
 import { headOf, pageOf } from './records/pages.js';
@@ -70,7 +71,8 @@ class OwnRecords {
       loadImplants: () => fetchImplants(lasting).catch(() => null).then((implants) => this.#view.update({ implants })),
     };
     const whose = here.names.hasPatient(here.patient) && h('p', { id: 'whose', 'data-on-each-sheet': true }, here.names.patient(here.patient));
-    this.place.append(this.#head, whose || '', ...arrivingRecords(lasting, here.patient, first, (overview) => [this.#open(lasting, overview)]));
+    this.place.append(this.#head, whose || '', incompleteNote(here) || '',
+      ...arrivingRecords(lasting, here.patient, first, (overview) => [this.#open(lasting, overview)]));
     this.#view.loadImplants();
     fetchHidden(lasting).catch(() => null).then((access) => this.#view.update({ access }));
   }

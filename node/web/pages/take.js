@@ -9,6 +9,7 @@ import { ownImplants } from './my_implants.js';
 import { ownPurpose } from './my_records.js';
 import { failures, isMisfiled, openRecords } from './record_list.js';
 import { otherChartsNote } from './own_charts.js';
+import { incompleteNote } from './records/for_another.js';
 import { doing, h, lead, nothing, present, save, say, summary, troubleWords } from './view.js';
 
 const AT_ONCE = 64;
@@ -33,7 +34,8 @@ export async function show(here) {
   await draw(first);
   const warning = gapWarning(here, here.patient, first, (overview) => draw(overview).catch((error) => say(troubleWords(error), true)));
   const isWarned = first.incomplete?.some(({ cause }) => cause === 'linked');
-  return [h('h1', {}, words('page.take')), lead(words('take.lead')), !isWarned && await otherChartsNote(here), ...warning, h('div', { class: 'stack' },
+  return [h('h1', {}, words('page.take')), lead(words('take.lead')), incompleteNote(here),
+    !isWarned && await otherChartsNote(here), ...warning, h('div', { class: 'stack' },
     h('section', { class: 'card stack' }, h('h2', {}, words('take.readable')), h('p', {}, words('take.document')),
       h('p', {}, h('a', { class: 'button main', id: 'to-document', href: '#document/make' }, words('take.pdf')))), place, ownImplants(here))];
 }

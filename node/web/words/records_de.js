@@ -7,6 +7,7 @@ export default {
   'own.moreNew': 'Mehr aus dieser Woche',
   'own.yours': 'Ihre Gesundheit',
   'own.theirs': 'Gesundheit von {who}',
+  'own.forAnother': 'Diese Listen sind vielleicht unvollständig: Wer für jemanden handelt, sieht nicht jeden Eintrag. Sagen Sie das dazu, wenn Sie sie einer Ärztin oder einem Arzt zeigen.',
   'own.from': 'Von {hospitals}. Nicht alles wird hierher kopiert.',
   'own.incomplete': 'Unvollständig: Es fehlen Einträge',
   'own.unread': { one: '{count} Dokument ist hier nicht zusammengefasst', other: '{count} Dokumente sind hier nicht zusammengefasst' },

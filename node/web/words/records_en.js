@@ -7,6 +7,7 @@ export default {
   'own.moreNew': 'More from this week',
   'own.yours': 'Your health',
   'own.theirs': 'Health of {who}',
+  'own.forAnother': 'These lists may be incomplete: people who act for a patient do not see every record. Tell any doctor to whom you show them.',
   'own.from': 'From {hospitals}. Not everything is copied here.',
   'own.incomplete': 'Incomplete: records are missing',
   'own.unread': { one: '{count} document is not summarised here', other: '{count} documents are not summarised here' },

@@ -26,7 +26,7 @@ export async function openChart(records, { silent, refusal = 'custodian.unreacha
   globalThis.fetch = async (address) => new Response(JSON.stringify({
     kinds, incomplete, scope, widestScope, ehr_copies: copies, records: rows.filter(({ category }) => new RegExp(`overview=(summary|${category})`).test(address)).sort((a, b) => a.category.localeCompare(b.category)),
   }));
-  const here = { me: { kind: 'staff', member: 'South' }, names: { hospital: String, hospitals: String, contact: () => null, hasPatient: () => false }, hospitals: { member: 'South' }, opened };
+  const here = { me: { kind: 'staff', member: 'South' }, names: { hospital: String, hospitals: String, contact: () => null, hasPatient: () => false, activated: new Map() }, hospitals: { member: 'South' }, opened };
   const refuse = () => Promise.reject(Object.assign(new Error(), { code: refusal }));
   const file = new RecordFile(here, 'did:key:otto', refuse, { kinds, incomplete });
   file.recalls = { recalls, unanswered: [] };

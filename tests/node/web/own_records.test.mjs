@@ -74,6 +74,27 @@ test('a delegate who gets no notices is told beside her medicines that he sees n
   }
 });
 
+test('whoever acts for her is told that each list may be incomplete, and gets no warning about implants alone', async () => {
+  const { incompleteNote } = await import('../../../node/web/pages/records/for_another.js');
+  const implants = { implants: [], may_record: true, withheld: true };
+  function drawPlain(contents, parts) {
+    contents.file.here.names.patientName = () => 'Otto';
+    return pageOf(contents, { address: 'summary', query: '', implants }, parts).body;
+  }
+  const { chart, file, page } = await openChart([north(medicine('Metformin'))], { drawPlain });
+  const here = Object.assign(file.here, { patient: file.patient });
+
+  for (const [reader, activated, isForAnother] of [['son', [], true], [file.patient, [], false], ['account', [[file.patient, 'North']], false]]) {
+    here.me.did = reader;
+    here.names.activated = new Map(activated);
+    chart.redraw();
+
+    assert.equal(/^These lists may be incomplete/.test(incompleteNote(here).textContent), isForAnother);
+    // A freeze withholds her own list of implants, and nothing else tells her so.
+    assert.equal(/Implants.*may be incomplete/s.test(page.textContent), !isForAnother);
+  }
+});
+
 test('an empty section has no row, except allergies and medicines, which do not say "none" of all her records', async () => {
   const show = await ownPages([north(letter('Note', '2020-01-01'))]);
   assert.deepEqual(rowsOf(show('summary'), 'sections'),

@@ -11,6 +11,7 @@ import { iconBadge, rowFace } from '../rows.js';
 import { unique } from '../summary/entries.js';
 import { html, omitted } from '../template.js';
 import { doing, icon, nothing } from '../view.js';
+import { actsForAnother } from './for_another.js';
 import { card, ICONS, joined, pageLink, resultTitle } from './lines.js';
 import { newsCard } from './news.js';
 
@@ -70,7 +71,7 @@ function doubtsOf(contents, { implants }, { id, lines }) {
     id === 'medicines' && contents.phase === 'loaded' && contents.summary.missingList && words('own.noList'),
     id === 'medicines' && unanswered.length && words('chart.noRecalls', { hospitals: contents.file.here.names.hospitals(unanswered) }),
     id === 'devices' && implants === null && words('implants.failed'),
-    id === 'devices' && implants?.withheld && words('implants.withheld'),
+    id === 'devices' && implants?.withheld && !actsForAnother(contents.file.here) && words('implants.withheld'),
   ]);
 }
 
