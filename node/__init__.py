@@ -9,6 +9,7 @@
 * ``conditions`` lists all that can be wrong with a node.
 * ``guard`` keeps a node running after a bug in a hook, a handler or a task.
 
-Several of them use ``http_client``, ``proxy`` and ``tcp_options`` for connections, ``metrics`` for counting, and
-``summary_definition``, which says what a patient summary contains. ``keys`` keeps an old import path working.
+Several of them use ``http_client``, ``proxy`` and ``tcp_options`` for connections, ``outside_service`` for servers
+that may hang, ``metrics`` for counting, and ``summary_definition``, which says what a patient summary contains.
+``keys`` keeps an old import path working.
 """

@@ -71,7 +71,6 @@ def send(
             timeout=timeout_s,
             retries=_RETRIES,
             preload_content=False,
-            decode_content=False,
         )
     try:
         yield response
@@ -81,9 +80,9 @@ def send(
 
 
 def iter_body(response: BaseHTTPResponse) -> Iterator[bytes]:
-    """Yield the body. Raise ``ConnectionError`` if it is cut short."""
+    """Yield the body without its ``Content-Encoding``. Raise ``ConnectionError`` if it is cut short."""
     with _as_os_errors():
-        while piece := response.read1(1 << 20):
+        while piece := response.read1(1 << 20, decode_content=True):
             yield piece
 
 

@@ -74,6 +74,12 @@ def outcome(status: int, words: str, code: str = "processing", **headers: str) -
     return status, headers, {"resourceType": "OperationOutcome", "issue": [issue]}
 
 
+def _unless_unchanged(reply: Response, headers: Any) -> Response:
+    """Answer a conditional request as RFC 9110 says."""
+    etag = reply[1].get("ETag")
+    return (304, {"ETag": etag}, b"") if etag and headers.get("If-None-Match") == etag else reply
+
+
 def _bytes_of(text: str) -> bytes:
     return urlsafe_b64decode(text + "=" * (-len(text) % 4))
 
@@ -159,7 +165,8 @@ class MockEhr:
         if target.startswith("/storage/"):
             self.requests.append(target)
             self.tokens_at_storage += headers.get_all("Authorization", [])
-            return self.storage.get(target, (401, {"Content-Type": "text/plain"}, b"Unauthorized"))
+            reply = self.storage.get(target, (401, {"Content-Type": "text/plain"}, b"Unauthorized"))
+            return _unless_unchanged(reply, headers)
         if path == ".well-known/smart-configuration":
             server = {"token_endpoint": f"{self.origin}/token", "capabilities": ["client-confidential-asymmetric"]}
             return 200, {}, server | {"token_endpoint_auth_signing_alg_values_supported": self.algorithms}
@@ -177,7 +184,7 @@ class MockEhr:
         if self.keys is not None and headers.get("Authorization", "").removeprefix("Bearer ") not in self.tokens:
             return outcome(401, "the token has expired", "expired")
         if intercepted := self.intercept(path):
-            return intercepted
+            return _unless_unchanged(intercepted, headers)
         return self.mode.answer(path, lambda asked: self._usual(method, asked, headers))
 
     def _usual(self, method: str, path: str, headers: Any) -> Response:
@@ -308,7 +315,7 @@ def mock_ehr() -> Iterator[MockEhr]:
             self.end_headers()
             self.wfile.write(content)
 
-        do_POST = do_DELETE = do_GET  # noqa: N815
+        do_POST = do_DELETE = do_HEAD = do_GET  # noqa: N815
 
         def log_message(self, *_: Any) -> None:
             pass

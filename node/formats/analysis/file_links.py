@@ -43,10 +43,12 @@ _TERMS = re.compile(
 
 
 class FileLink(NamedTuple):
-    """The address of an attachment's file, and the ``contentType`` that the attachment states."""
+    """The address of an attachment's file, and what the attachment states about it. A size of 0 is none."""
 
     url: str
-    media_type: str
+    media_type: str = ""
+    size_bytes: int = 0
+    hash: str = ""
 
 
 def without_signature(text: str) -> str:
@@ -76,10 +78,22 @@ def without_signatures(content: bytes) -> bytes:
 def linked_files_of(content: bytes, server: str) -> dict[str, FileLink]:
     """Return the files that an EHR's resource has only as links, by the names that ``with_named_files`` gives them."""
     return {
-        name: FileLink(attachment["url"], str(attachment.get("contentType", "")))
+        name: _link_of(attachment["url"], attachment)
         for name, attachment in _name_attachments(content, server)
         if name.startswith("Binary/link-") and name != attachment["url"] and not attachment.get("data")
     }
+
+
+def binaries_of(content: bytes, server: str) -> dict[str, FileLink]:
+    """Return the Binaries that the attachments of an EHR's resource name, by ``Binary/id``."""
+    named = ((without_version(name).removeprefix("/"), each) for name, each in _name_attachments(content, server))
+    return {name: _link_of(name, each) for name, each in named if _resource_at(each["url"], server)}
+
+
+def _link_of(url: str, attachment: dict[str, Any]) -> FileLink:
+    size = str(attachment.get("size", ""))  # R5 has it as a text.
+    size_bytes = int(size) if re.fullmatch("[0-9]{1,18}", size) else 0
+    return FileLink(url, str(attachment.get("contentType", "")), size_bytes, str(attachment.get("hash", "")))
 
 
 def with_named_files(content: bytes, server: str) -> bytes:

@@ -22,11 +22,13 @@ from functools import partial
 from itertools import filterfalse
 from typing import Any, NamedTuple
 
+import trio
+
 from caretrace.answers.status import NodeCondition
 from node.conditions import report_condition
 from node.hospital.ehr.discovery_responder import DiscoveryResponder
 from node.hospital.ehr.fhir.chart_locks import ChartLocks
-from node.hospital.ehr.fhir.client import EhrClient, EhrRefusedError, sleep_blocking
+from node.hospital.ehr.fhir.client import EhrClient, EhrError, EhrRefusedError, sleep_blocking
 from node.hospital.ehr.fhir.coverage import SyncGapReporter
 from node.hospital.ehr.fhir.directory import EhrPatientDirectory
 from node.hospital.ehr.fhir.exports import BulkImporter
@@ -74,6 +76,7 @@ from node.hospital.ehr.stays.worker import TreatmentWorker
 from node.hospital.ehr.sync_problems import EXPORT_FAILED, HOSPITAL, SyncProblem, make_sync_problem
 from node.hospital.ehr.worklist import IdentityReviewWorklist
 from node.hospital.member.context import MemberContext
+from node.hospital.member.service_watch import watch_service
 from node.hospital.member.threads import in_thread
 from node.hospital.member.unknown_codes import CODES_MAX
 from node.hospital.member.workers import Worker
@@ -173,7 +176,7 @@ class EhrConnector:
         )
         self.files = FullSyncWorker(context, data_keys, pulls)
         self.first = PrioritySyncWorker(context, pulls, self.files)
-        self.refreshes = PeriodicSyncWorker(context, pulls, progress, ehr, system)
+        self.refreshes = PeriodicSyncWorker(context, pulls, progress)
         self.rewinder = SyncRewinder(ingest.fact_store, registrar, targets, progress, self._want)
         inventories = BulkExportReconciler(data_keys, targets, progress)
         self.coverage = SyncGapReporter(context, settings, ehr, pulls, progress, self.first, self.files, inventories)
@@ -275,6 +278,15 @@ class EhrConnector:
             self.workers += [self.lost_mrns, PreAdmissionWorker(context, self.treatments, index.apply)]
             search.look_up = directory.look_up if directory else None
 
+    async def watch_services(self) -> None:
+        """Probe the EHR and the hosts of its files until cancelled."""
+        client = self.client
+        async with trio.open_nursery() as nursery:
+            if client.base:
+                nursery.start_soon(watch_service, client.service, partial(client.probe, self.system), EhrError)
+            for origin, host in client.file_hosts.items():
+                nursery.start_soon(watch_service, host, partial(client.probe_file_host, origin), EhrError)
+
     async def _resync(self, patient: bytes) -> None:
         if self._copying and await self.pulls.due_types(patient) is not None:
             async with self.progress.change(patient) as progress:
@@ -337,6 +349,9 @@ class EhrConnector:
         elif (delay_s := self.metrics().delay_s) > LATE_S:
             text = f"charts have waited {delay_s / 60:.0f} minutes for the EHR"
             yield report_condition("ehr_late", text)
+        for host in self.client.file_hosts.values():
+            if host.problem:
+                yield report_condition("file_host_down", f"letters cannot be fetched: {host.problem}")
         if (
             self.pulls.opt_outs.problem
             and self._expects_sharing

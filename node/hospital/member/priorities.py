@@ -86,26 +86,40 @@ def _queues_of_this_run() -> list[_Queue]:
         return _queues.get()
 
 
-@asynccontextmanager
-async def thread_turn() -> AsyncIterator[Callable[[], bool]]:
-    """Wait until no more urgent call runs or waits, and make less urgent ones wait for this one.
+class ThreadTurn(NamedTuple):
+    """The turn of one call.
 
-    Yield a function that tells whether another call of this priority, or a more urgent one, runs or waits.
+    Attributes:
+        is_awaited: tells whether another call of this priority, or a more urgent one, runs or waits.
+        end: ends the turn before the call.
     """
+
+    is_awaited: Callable[[], bool]
+    end: Callable[[], object]
+
+
+@asynccontextmanager
+async def thread_turn() -> AsyncIterator[ThreadTurn]:
+    """Wait until no more urgent call runs or waits, and make less urgent ones wait for this one."""
     if (priority := _priority.get()) is None:
-        yield bool
+        yield ThreadTurn(bool, bool)
         return
     *ahead, own = _queues_of_this_run()[: priority + 1]
     ended = trio.Event()
+
+    def end() -> None:
+        if not ended.is_set():
+            ended.set()
+            own.count -= 1
+            if not own.count:
+                own.emptied.set()
+                own.emptied = trio.Event()
+
     own.count += 1
     try:
         if priority is not Priority.READER:
             await own.wait_for_turn(ahead)
             own.turn = _Turn(trio.current_time() + TURN_S, ended)
-        yield lambda: own.count > 1 or any(each.count for each in ahead)
+        yield ThreadTurn(lambda: own.count > 1 or any(each.count for each in ahead), end)
     finally:
-        ended.set()
-        own.count -= 1
-        if not own.count:
-            own.emptied.set()
-            own.emptied = trio.Event()
+        end()

@@ -1,13 +1,18 @@
-"""Runs blocking calls to disks and object stores in threads of their own, so that a hanging one blocks nothing else."""
+"""Runs blocking calls to the node's disks in threads.
+
+A thread that waits for an outside service, such as the vault's bucket, counts against no limit and delays no turn.
+"""
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 
 import trio
 
 from node.hospital.member.priorities import thread_turn
 from node.hospital.member.waves import Waves, is_in_wave
+from node.outside_service import while_waiting
 from storage.journal import waiting_at_end
 
 THREADS_MAX = 16
@@ -50,23 +55,47 @@ def shorten_gil_switch_interval() -> None:
 async def in_thread[*Arguments, T](
     function: Callable[[*Arguments], T], *arguments: *Arguments, reads_only: bool = False
 ) -> T:
-    """Call a function that blocks on a disk or an object store, in one of at most ``THREADS_MAX`` threads.
+    """Call a function that blocks on a disk, in one of at most ``THREADS_MAX`` threads.
 
     With ``reads_only``, a cancelled caller does not wait for the end of the call. So a node can stop at once.
     The thread waits for the journal once, at the end, when it holds no lock.
     """
-    call = partial(_call, function, arguments)
+    call = partial(_call, function, arguments, trio.lowlevel.current_trio_token())
     alone = partial(_in_own_thread, call, reads_only=reads_only)
-    return await (waves_of_this_run().call(call, alone, reads_only=reads_only) if is_in_wave() else alone())
+    if is_in_wave():  # A wave goes on without a slow call anyway.
+        return await waves_of_this_run().call(partial(call, bool), alone, reads_only=reads_only)
+    return await alone()
 
 
-async def _in_own_thread[T](call: Callable[[], T], *, reads_only: bool) -> T:
-    async with thread_turn():
+async def _in_own_thread[T](call: Callable[[Callable[[], object]], T], *, reads_only: bool) -> T:
+    async with thread_turn() as turn:
         return await trio.to_thread.run_sync(  # type: ignore[call-arg]  # The types are of an older trio.
-            call, limiter=disk_thread_limiter(), abandon_on_cancel=reads_only
+            call, turn.end, limiter=disk_thread_limiter(), abandon_on_cancel=reads_only
         )
 
 
-def _call[*Arguments, T](function: Callable[[*Arguments], T], arguments: tuple[*Arguments]) -> T:
-    with waiting_at_end():
+def _call[*Arguments, T](
+    function: Callable[[*Arguments], T],
+    arguments: tuple[*Arguments],
+    run: trio.lowlevel.TrioToken,
+    end_turn: Callable[[], object],
+) -> T:
+    with while_waiting.set(partial(_making_room, run, end_turn)), waiting_at_end():
         return function(*arguments)
+
+
+@contextmanager
+def _making_room(run: trio.lowlevel.TrioToken, end_turn: Callable[[], object]) -> Iterator[None]:
+    """Let another thread have this one's place."""
+    with suppress(trio.RunFinishedError):
+        run.run_sync_soon(end_turn)
+        run.run_sync_soon(_add_places, 1)
+    try:
+        yield
+    finally:
+        with suppress(trio.RunFinishedError):
+            run.run_sync_soon(_add_places, -1)
+
+
+def _add_places(count: int) -> None:
+    disk_thread_limiter().total_tokens += count

@@ -221,10 +221,10 @@ class Waves:
 
     async def _run_turn(self, turn: _Turn, task_status: TaskStatus[None]) -> None:
         try:
-            async with thread_turn() as is_awaited:
+            async with thread_turn() as own_turn:
                 task_status.started()
                 await trio.to_thread.run_sync(  # type: ignore[call-arg]  # The types are of an older trio.
-                    turn.run, is_awaited, limiter=self._limiter, abandon_on_cancel=True
+                    turn.run, own_turn.is_awaited, limiter=self._limiter, abandon_on_cancel=True
                 )
         except RuntimeError as error:  # The system has no further thread.
             turn.fail_next(error)

@@ -61,7 +61,11 @@ _LOCKED_AGAIN_S = 3600.0
 # The library has no fields for these. The second form is of one key in a response to DeleteObjects, with status 200.
 _CODE = re.compile(r"(?:<Code>|\(code: )([A-Za-z0-9]{1,64})(?:</Code>|\))")
 _STATUS = re.compile(r"status code: ([0-9]{3})")
-_CERTIFICATE = re.compile(r"InvalidCertificate\(\s*([A-Za-z]{1,64})")
+_CERTIFICATE = re.compile(r"InvalidCertificate\(\s*(?:Other(?:Error)?\(\s*)*([A-Za-z]{1,64})")
+_CERTIFICATE_ADVICE = {
+    "UnknownIssuer": "name its issuer in vault.ca",
+    "CaUsedAsEndEntity": "it is marked as an authority's. Give the store one with basicConstraints=CA:FALSE",
+}
 _CLOCK = "this machine's clock is wrong"
 _EXPIRED = "the temporary credentials have expired: renew the file that vault.credentials names"
 _REGION = "the bucket is in another region: check vault.region and vault.endpoint"
@@ -408,8 +412,8 @@ def _error(error: Exception, permission: str, name: str) -> VaultError:
     if "redirect without LOCATION" in text:  # As Amazon answers for another region. The library drops its body.
         return _refusal("HTTP 301", permission)
     if untrusted := _CERTIFICATE.search(text):
-        advice = ": name its issuer in vault.ca" if untrusted[1] == "UnknownIssuer" else f": {untrusted[1]}"
-        return VaultUnreachableError(f"the certificate of the object store is not trusted{advice}")
+        advice = _CERTIFICATE_ADVICE.get(untrusted[1], untrusted[1])
+        return VaultUnreachableError(f"the certificate of the object store is not trusted: {advice}")
     if "TimedOut" in text:
         return VaultUnreachableError("the object store does not answer in time, or its link has less than 0.5 Mbit/s")
     return VaultUnreachableError("the object store does not answer")

@@ -2,9 +2,10 @@
 
 
 class VaultError(Exception):
-    """The vault cannot carry out a request."""
+    """The vault cannot carry out a request. ``is_of_files``: the place of the large records has failed."""
 
     code = "vault.failed"
+    is_of_files = False
 
 
 class BlobNotFoundError(VaultError):

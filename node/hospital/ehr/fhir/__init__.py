@@ -13,7 +13,7 @@
 | ``former_copies`` | adds the resources copied before an MRN moved, or by a predecessor |
 | ``references`` | reads the Encounters, Binaries and Medications that resources refer to |
 | ``staff_names``, ``record_links`` | give references the names of people, and lead them to records |
-| ``linked_files`` | fetches the files to which attachments link, from permitted hosts |
+| ``linked_files`` | fetches the files of attachments from permitted hosts. ``file_checks`` verifies them |
 | ``preparation``, ``ingest`` | turn resources into records. ``ingest`` also withdraws deleted ones |
 | ``sync`` | synchronises one chart. ``workers`` schedule that, and ``refresh`` does it for a waiting reader |
 | ``increments`` | narrows a search to what a message has announced |
@@ -21,6 +21,7 @@
 | ``rewind`` | copies again what a reopening of the ledger has dropped |
 | ``coverage`` | computes a chart's gaps |
 | ``bulk`` | fetches a Bulk Data export, and indexes it by patient. ``exports`` ingests it |
+| ``export_folders`` | finds an export's files in a folder, and compares them with its manifest |
 | ``export_times`` | keeps an older export from undoing a later one |
 | ``inventories`` | records what an export is missing, and reports it to readers |
 | ``unassigned`` | withholds what came during a wrong merge, until the desk has assigned it |

@@ -11,6 +11,7 @@ Callers must know whether one request has failed, or the whole EHR:
   that nobody has, or ``metadata`` before the first search by MRN. Only a failed probe makes it an outage, so one broken
   search does not stop all charts.
 * After a 401 the client logs in again. A second 401 is an outage, unless the token still works for a patient search.
+* The EHR and each host of ``source.file_origins`` is an ``OutsideService``. While one hangs, its requests fail at once.
 
 An incomplete result must not look complete. So a search has a ``warning`` if a later page is missing, if the EHR counts
 more results than it sends, or if it reports that some may be missing. It also has one if a page repeats an earlier
@@ -24,8 +25,6 @@ a warning, and ``has_failed``. If the probe fails too, the search raises ``EhrDo
 """
 
 import re
-import ssl
-from base64 import b64encode
 from collections.abc import Callable, Container, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from email.utils import parsedate_to_datetime
@@ -55,6 +54,7 @@ from node.hospital.ehr.fhir.outcomes import (
 )
 from node.hospital.ehr.fhir.presets import EhrSearchPlan
 from node.hospital.ehr.fhir.scopes import describe_missing_scope
+from node.outside_service import OutsideService
 from node.settings.config import EhrSettings, is_https_or_loopback, without_default_port
 from node.settings.home import Home
 lazy from node.hospital.ehr.fhir.smart import build_token_request, load_keys
@@ -62,6 +62,8 @@ lazy from node.hospital.ehr.fhir.smart import build_token_request, load_keys
 FHIR_JSON = "application/fhir+json"
 TIMEOUT_S = 30.0
 ANSWER_S_MAX = 300.0
+CHECK_S = 15.0
+"""An EHR that has answered within this time needs no probe."""
 SEARCH_BYTES_MAX = 256 << 20
 PAGES_MAX = 10_000
 ATTEMPTS_MAX = 6
@@ -109,6 +111,10 @@ class EhrRefusedError(EhrError):
         super().__init__(detail)
         self.status = status
         self.issues = issues
+
+    def shows_absence(self, gone: tuple[int, ...] = GONE) -> bool:
+        """Tell whether the status is one of ``gone``. A proxy before an EHR that restarts sends 404 too, as a page."""
+        return self.status in gone and (self.status == 410 or not isinstance(self, _ForeignRefusalError))
 
 
 class EhrResponse(NamedTuple):
@@ -263,7 +269,8 @@ class EhrClient:
         plan: the searches and scopes to use.
         file_origins: the hosts from which linked files may be fetched.
         answered_ms: when it last answered a request.
-        outage: why it cannot be used at all; empty if it can. One failed request is no outage while a probe works.
+        service: the EHR's own hosts.
+        file_hosts: the other hosts of ``file_origins``, by origin.
     """
 
     def __init__(
@@ -281,7 +288,11 @@ class EhrClient:
         self.file_origins = {origin_of(each) for each in (self.base, *settings.file_origins) if each}
         self.answered_ms = 0
         self.finds_undated = True
-        self.outage = ""
+        self.service = OutsideService("the EHR", TIMEOUT_S, EhrDownError)
+        self.file_hosts = {
+            origin: OutsideService(origin, TIMEOUT_S, EhrTransientError)
+            for origin in sorted(self.file_origins - {origin_of(self.base)})
+        }
         self._home = home
         self._settings = settings
         self.wall_ms = wall_ms
@@ -297,6 +308,20 @@ class EhrClient:
         self._working_search = ""
         self._unauthorised = set[str]()
         self._probe_url = f"{self.base}/metadata"
+
+    @property
+    def outage(self) -> str:
+        """Why the EHR cannot be used at all; empty if it can. One failed request is no outage while a probe works."""
+        return self.service.problem
+
+    def probe(self, system: str) -> None:
+        """Search for an MRN that nobody has, unless the EHR has just answered. Raises ``EhrError``."""
+        if self.outage or abs(self.wall_ms() - self.answered_ms) >= CHECK_S * 1000:
+            self.search(identifier_query("Patient", f"{system}|{PROBE_MRN}"))
+
+    def probe_file_host(self, origin: str) -> None:
+        """Raise ``EhrError`` unless a host of files answers. Any status will do: it may permit only signed links."""
+        self._send_without_login(f"{origin}/", {}, "HEAD")
 
     def search(self, query: str) -> EhrSearchResult:
         """Return all results of a search, such as ``Condition?patient=17``. A missing later page sets ``warning``.
@@ -420,36 +445,23 @@ class EhrClient:
         try:
             reply = self.request(f"{self.base}/{name}")
         except EhrRefusedError as error:
-            # A web server in front of an EHR that is being restarted may answer 404 too, but not as FHIR.
-            if error.status in gone and (error.status == 410 or not isinstance(error, _ForeignRefusalError)):
+            if error.shows_absence(gone):
                 return None
             raise
-        is_file = name.startswith("Binary/") and reply.media_type != FHIR_JSON
-        try:
-            if relative_reference_of(content := self._json_in_utf8(reply)) == name:
-                return content
-        except EhrError:
-            if not is_file:
-                raise
-        if is_file:
-            file = {"contentType": reply.media_type, "data": b64encode(reply.body).decode()}
-            return msgspec.json.encode({"resourceType": "Binary", "id": name.partition("/")[2], **file})
-        raise EhrRefusedError("the EHR did not return the requested resource in JSON")
+        if relative_reference_of(content := self.json_in_utf8(reply)) != name:
+            raise EhrRefusedError("the EHR did not return the requested resource in JSON")
+        return content
 
-    def read_file(self, url: str, *, with_token: bool) -> EhrResponse:
-        """Return a linked file, or a redirect. A host of files that is down or busy is no outage of the EHR.
+    def read_file(self, url: str, headers: Mapping[str, str], *, with_token: bool) -> EhrResponse:
+        """Return any response below status 400. A host of files that is down or busy is no outage of the EHR.
 
         Raises:
             EhrError: the request has failed.
         """
-        try:
-            headers = {"Accept": "*/*"}
-            reply = self._exchange(url, headers) if with_token else self._send(url, headers, "GET", None, None)
-        except _NoResponseError as error:
-            raise EhrTransientError(str(error)) from None
+        reply = self._exchange(url, headers) if with_token else self._send_without_login(url, headers, "GET")
         if reply.status in (429, 502, 503, 504):
             raise EhrTransientError(_describe_status(reply))
-        return reply if 300 <= reply.status < 400 else _require_success(reply)
+        return reply if reply.status < 400 else _require_success(reply)
 
     def request(
         self, url: str, headers: Mapping[str, str] | None = None, method: str = "GET", into: IO[bytes] | None = None
@@ -472,7 +484,7 @@ class EhrClient:
             reply = self._with_token(url, request_headers, method, into)
             if reply.status >= 500:
                 self._require_probe(_describe_status(reply))
-        self.outage, self.answered_ms = "", self.wall_ms()
+        self.service.failure, self.answered_ms = "", self.wall_ms()
         return reply
 
     def download(self, url: str, into: IO[bytes], *, with_token: bool) -> None:
@@ -506,13 +518,13 @@ class EhrClient:
                 self._require_probe(str(error))
                 raise EhrTransientError(str(error)) from None
         except EhrDownError as error:
-            self.outage = str(error)
+            self.service.failure = str(error)
             raise
 
     def _require_probe(self, failure: str) -> None:
         with suppress(_NoResponseError):
             if self._with_token(self._probe_url, {"Accept": FHIR_JSON}, "GET", None).status < 500:
-                self.outage = ""
+                self.service.failure = ""
                 return
         raise EhrDownError(failure)
 
@@ -524,7 +536,7 @@ class EhrClient:
             while url:
                 if url in seen or len(seen) == PAGES_MAX or size_bytes > SEARCH_BYTES_MAX:
                     raise EhrRefusedError(f"the search's pages form a loop, or exceed {SEARCH_BYTES_MAX} bytes")
-                body = self._json_in_utf8(self.request(url))
+                body = self.json_in_utf8(self.request(url))
                 page = decode_ehr_response(body, _Page, "a Bundle")
                 size_bytes = size_bytes + len(body)
                 if page.resource_type != "Bundle":
@@ -539,7 +551,7 @@ class EhrClient:
                 raise
             errors.append(type(error)(f"the pages after page {len(seen)} are missing: {error}"))
 
-    def _json_in_utf8(self, reply: EhrResponse) -> bytes:
+    def json_in_utf8(self, reply: EhrResponse) -> bytes:
         """FHIR requires UTF-8, and web servers label that wrongly. So a stated encoding counts only for other bytes."""
         with suppress(EncodingError):
             return decode_text(reply.body).encode()
@@ -581,15 +593,22 @@ class EhrClient:
         return bool(url) and self._send_with_retries(url, {"Accept": FHIR_JSON, **_auth_header(token)}).status == 200
 
     def _current_token(self, refused: str) -> str:
+        # Through the service, so that nobody waits in turn for a login that hangs.
+        return self.service.call(self._renew_token, refused) if self._needs_login(refused) else self._token
+
+    def _needs_login(self, refused: str) -> bool:
+        return bool(self._settings.client_id) and (self._token == refused or self._now_s() >= self._token_until_s)
+
+    def _renew_token(self, refused: str) -> str:
         with self._logging_in:
-            if self._settings.client_id and (self._token == refused or self._now_s() >= self._token_until_s):
+            if self._needs_login(refused):
                 began_s = self._now_s()
                 token = self._log_in()
-                self._token = token.access_token
-                self._token_until_s = began_s + token.expires_in * 0.9
                 # A response without scopes grants those that were asked for (RFC 6749, 5.1).
                 granted = token.scope or self._last_login[1]
                 self._granted = granted if isinstance(granted, str) else " ".join(granted)
+                self._token = token.access_token
+                self._token_until_s = began_s + token.expires_in * 0.9
             return self._token
 
     def _log_in(self) -> _Token:
@@ -666,9 +685,22 @@ class EhrClient:
     def _send(
         self, url: str, headers: Mapping[str, str], method: str, body: bytes | None, into: IO[bytes] | None
     ) -> EhrResponse:
+        return self.service.call(self._send_now, url, headers, method, body, into)
+
+    def _send_without_login(self, url: str, headers: Mapping[str, str], method: str) -> EhrResponse:
+        try:
+            service = self.file_hosts.get(origin_of(url), self.service)
+            return service.call(self._send_now, url, headers, method, None, None)
+        except _NoResponseError as error:
+            raise EhrTransientError(str(error)) from None
+
+    def _send_now(
+        self, url: str, headers: Mapping[str, str], method: str, body: bytes | None, into: IO[bytes] | None
+    ) -> EhrResponse:
         if not is_https_or_loopback(url) or (self.base.startswith("https:") and not url.startswith("https:")):
             raise EhrDownError("the EHR returned a URL without https://")
-        tls = self._tls if url.startswith("https:") else None
+        is_own = origin_of(url) == origin_of(self.base)
+        tls = http_client.tls_context(self._ca, with_system=not is_own) if url.startswith("https:") else None
         with (
             _connection_errors(urlsplit(url).netloc),
             http_client.send(method, url, headers, body, tls, TIMEOUT_S) as response,
@@ -681,10 +713,10 @@ class EhrClient:
             )
 
     @cached_property
-    def _tls(self) -> ssl.SSLContext:
-        ca = self._home.resolve(self._settings.ca) if self._settings.ca else None
+    def _ca(self) -> str:
+        """The only authorities for the EHR's own host. For other hosts, the system's count too."""
         try:
-            return http_client.tls_context(read_certificates(ca) if ca else "")
+            return read_certificates(self._home.resolve(self._settings.ca)) if self._settings.ca else ""
         except CertificateError as error:
             raise EhrDownError(f"source.ca: {error}") from None
 

@@ -19,9 +19,10 @@ Example: the EHR sends a letter, but not its Binary. The letter is stored, and t
 ``source.part_missing``. The next pull ingests it again. If the Binary comes then, the record gets a new version.
 """
 
+from base64 import b64decode
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from hashlib import blake2b
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 from msgspec import Struct, structs
@@ -29,7 +30,7 @@ from msgspec import Struct, structs
 from caretrace.protocol.codes import category_of
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import REGISTERED_MAX
-from node.formats.analysis.file_links import without_signatures
+from node.formats.analysis.file_links import FileLink
 from node.formats.analysis.identity_keys import (
     NO_IDENTITY_KEYS,
     deduplication_keys_of,
@@ -37,18 +38,21 @@ from node.formats.analysis.identity_keys import (
     dependency_order,
     hash_identifying_texts,
 )
-from node.formats.fhir.elements import FhirError
+from node.formats.fhir.elements import FhirError, values_at, walk_objects
 from node.formats.fhir.file_formats import parse_resource, read_file_as_resource
 from node.formats.fhir.patient_matching import PatientReferenceMatcher, subject_references_of
 from node.formats.fhir.search import DOCUMENT
 from node.hospital.ehr.fhir.client import EhrClient
+from node.hospital.ehr.fhir.file_checks import hash_of, why_contradicted
+from node.hospital.ehr.fhir.linked_files import link_digest, make_binary
 from node.hospital.ehr.fhir.patients import EhrPerson
 from node.hospital.ehr.fhir.preparation import PreparedEhrResource, may_be_ccda, prepare_resources
+from node.hospital.ehr.fhir.references import resource_digest
 from node.hospital.ehr.fhir.replaced_server import pair_resources
 from node.hospital.ehr.fhir.staff_names import StaffNameReader
 from node.hospital.ehr.fhir.threads import run_ehr_request
 from node.hospital.ehr.progress import SyncedResource, SyncedResourceIndex
-from node.hospital.ehr.sync_problems import LOST_ORIGINAL, SyncProblem, make_sync_problem
+from node.hospital.ehr.sync_problems import FAILED, LOST_ORIGINAL, SyncProblem, make_sync_problem
 from node.hospital.ehr.sync_triggers import types_in_categories
 from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
@@ -62,6 +66,7 @@ from node.hospital.records.ingest.service import IngestService
 from node.hospital.records.ingest.uploads import RecordMetadata, UploadError
 from node.hospital.records.labels.service import InvalidLabelError
 from node.hospital.records.store.record_identity import DeliveryOptions
+from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.policy import UNDATED
 from node.ledger.contracts.record_state import load_holders, members_with_valid_copy, require_record
@@ -74,6 +79,7 @@ NO_FILE = b""
 PARCEL_BYTES_MAX = 8 << 20
 _TRANSIENT = (IngestErrorKind.BUSY, IngestErrorKind.TIMED_OUT)
 UNCLEAR = "record.unclear"
+PART_MISSING = "source.part_missing"
 _DENIED = "the patient is registered at another hospital, and their consent does not let this one add it"
 
 
@@ -97,11 +103,6 @@ class SyncResult(NamedTuple):
 
     outcomes: dict[str, str]
     problems: list[SyncProblem]
-
-
-def resource_digest(content: bytes) -> str:
-    """Return a hash for detecting whether the EHR has changed a resource. A link's new signature is no change."""
-    return blake2b(without_signatures(content), digest_size=12).hexdigest()
 
 
 class EhrIngester:
@@ -298,6 +299,27 @@ class EhrIngester:
                 found[f"{resource['resourceType']}/{resource['id']}"] = record
         return found
 
+    def stored_files(self, target: ChartSyncTarget, name: str, links: Mapping[str, FileLink]) -> dict[str, bytes]:
+        """Return as Binaries those of some files that a resource's record has from the same links. This blocks."""
+        entry = target.copies.entries[name]
+        components = self._components
+        versions = IngestRecordLookup(components.fact_store, target.patient).current(entry.record)
+        content = read_record_json(components.ledger, components.held, versions[0]) if versions else None
+        resource = (content and read_file_as_resource(content)) or {}
+        # The record does not say which of its labels have come from a Binary.
+        labels = {"meta": {"security": found}} if (found := [*values_at(resource, "meta.security")]) else {}
+        binaries = dict[str, bytes]()
+        for attachment in (each for _, each in walk_objects(resource) if isinstance(each.get("data"), str)):
+            with suppress(ValueError):  # Only an attachment has base64 there.
+                file = b64decode(attachment["data"])
+                for part, link in links.items():
+                    is_same = (entry.files[part].link, entry.files[part].hash) == (link_digest(link), hash_of(file))
+                    if is_same and not why_contradicted(link, file):
+                        binaries[part] = make_binary(
+                            str(attachment.get("contentType", "")), attachment["data"], **labels
+                        )
+        return binaries
+
     async def unreadable(self, target: ChartSyncTarget, names: Collection[str]) -> list[str]:
         """Decrypt the current records of some copied resources. Return those whose record is lost or damaged."""
 
@@ -346,13 +368,17 @@ class EhrIngester:
                 for each in batch
             ]
             made = await self._ingest_service.ingest(entries, options)
-        except (IngestError, FhirError, IngestEntryError, UploadError, InvalidLabelError) as error:
+        except (IngestError, FhirError, IngestEntryError, UploadError, InvalidLabelError, VaultError) as error:
+            # A letter that waits for the vault's files holds up no other resource.
+            if isinstance(error, VaultError) and not error.is_of_files:
+                raise
             if isinstance(error, IngestError) and error.kind in _TRANSIENT:
                 raise
             if isinstance(error, UploadError) or error.code.startswith("tx."):  # No transaction is accepted.
                 raise IngestError(IngestErrorKind.BUSY, error.code, str(error)) from None
             if len(batch) == 1:
-                sync_result.problems.append(self.problem(batch[0].name, error.code, error))
+                code = FAILED if isinstance(error, VaultError) else error.code
+                sync_result.problems.append(self.problem(batch[0].name, code, error))
                 return
             await self._deliver(target, batch[: len(batch) // 2], resources, sync_result)
             await self._deliver(target, batch[len(batch) // 2 :], resources, sync_result)
@@ -392,7 +418,7 @@ class EhrIngester:
         if resource.missing_part and result.answer != "erased":
             digest = ""
             detail = f"it was ingested without {resource.missing_part}"
-            sync_result.problems.append(self.problem(resource.name, "source.part_missing", detail))
+            sync_result.problems.append(self.problem(resource.name, PART_MISSING, detail))
         sync_result.outcomes[resource.name] = result.answer
         if target.copies.sharing_documents:
             target.copies.sharing_documents -= {resource.name}

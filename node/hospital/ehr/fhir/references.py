@@ -6,10 +6,11 @@ may soon work. Others are ingested without that part. No letter waits for a host
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from hashlib import blake2b
 from itertools import chain, product
 
 from node.formats.analysis.bundles import INLINED_TYPES
-from node.formats.analysis.file_links import FileLink, linked_files_of
+from node.formats.analysis.file_links import FileLink, without_signatures
 from node.formats.analysis.identity_keys import (
     encounter_identifier_queries,
 )
@@ -26,8 +27,9 @@ from node.hospital.ehr.fhir.client import (
     referenced_resource_ids,
     resource_type_of,
 )
-from node.hospital.ehr.fhir.linked_files import fetch_linked_file
+from node.hospital.ehr.fhir.linked_files import fetch_file, files_of, link_digest
 from node.hospital.ehr.fhir.searches import search_resource_type
+from node.hospital.ehr.progress import SyncedFile
 from node.hospital.ehr.sync_problems import FAILED, STAY_UNREAD, SyncProblem, make_sync_problem
 
 STAYS = ("Encounter", "EpisodeOfCare")
@@ -36,6 +38,13 @@ STAYS_READ_MAX = 20
 PARTS_MAX = 256
 FAILING_MS_MAX = 60_000
 """Once failed reads have taken this long, the others are deferred: more types and charts are waiting."""
+UNCHANGED = b""
+"""Stands for a file that is still the stored one."""
+
+
+def resource_digest(content: bytes) -> str:
+    """Return a hash for detecting whether the EHR has changed a resource. A link's new signature is no change."""
+    return blake2b(without_signatures(content), digest_size=12).hexdigest()
 
 
 class ReferencedResourceFetcher:
@@ -44,6 +53,8 @@ class ReferencedResourceFetcher:
     Attributes:
         deferred: the resources that must wait for the next attempt.
         errors: why each read has failed, by what it has asked for.
+        files: what is known about each fetched file.
+        unverified: the fetched files that may be any web page.
     """
 
     def __init__(self, ehr: EhrClient, wall_ms: Callable[[], int], problems: list[SyncProblem]) -> None:
@@ -52,6 +63,8 @@ class ReferencedResourceFetcher:
         self._problems = problems
         self.deferred: set[str] = set()
         self.errors: dict[str, EhrError] = {}
+        self.files: dict[str, SyncedFile] = {}
+        self.unverified: set[str] = set()
         self._failing_ms = 0
         self._why_stopped = ""
 
@@ -67,9 +80,17 @@ class ReferencedResourceFetcher:
                 return self._ehr.search(identifier_query(kind, number)).resources
             return {name: content} if self._ehr.base and (content := self._ehr.read(name, gone)) else {}
 
-    def _fetch_file(self, name: str, owner: str, link: FileLink) -> dict[str, bytes]:
+    def _fetch_file(self, name: str, owner: str, link: FileLink, stored: SyncedFile | None) -> dict[str, bytes]:
+        if link.url == name and not self._ehr.base:  # An export has left the Binary out.
+            return {}
         with self._attempt(name):
-            return {name: fetch_linked_file(self._ehr, owner, link)}
+            fetched = fetch_file(self._ehr, owner, link, stored)
+        if fetched is None:
+            return {name: UNCHANGED}
+        self.files[name] = SyncedFile(link_digest(link), resource_digest(fetched.binary), fetched.hash, fetched.etag)
+        if not fetched.is_verified:
+            self.unverified.add(name)
+        return {name: fetched.binary}
 
     @contextmanager
     def _attempt(self, name: str) -> Iterator[None]:
@@ -85,11 +106,20 @@ class ReferencedResourceFetcher:
                 self._why_stopped = f"it was not requested, because other requests have failed: {error}"
             raise
 
-    def read_parts(self, name: str, resources: Mapping[str, bytes], known: Mapping[str, bytes]) -> dict[str, bytes]:
-        """Return the parts of one of ``resources``. Those that are ``known`` are not read again."""
+    def read_parts(
+        self,
+        name: str,
+        resources: Mapping[str, bytes],
+        known: Mapping[str, bytes],
+        stored: Mapping[str, SyncedFile] = frozendict(),
+    ) -> dict[str, bytes]:
+        """Return the parts of one of ``resources``. Those that are ``known`` are not read again.
+
+        A file that is still the ``stored`` one is ``UNCHANGED``.
+        """
         found = dict[str, bytes]()
         waiting = [resources[name]]
-        links = linked_files_of(resources[name], self._ehr.base)
+        links = files_of(resources[name], self._ehr.base)
         referenced = (part for each in waiting for part in referenced_resource_ids(self._ehr.base, each, INLINED_TYPES))
         for part in chain(links, referenced):
             if part in found or len(found) == PARTS_MAX:
@@ -97,13 +127,16 @@ class ReferencedResourceFetcher:
             try:
                 if part in known:
                     found[part] = known[part]
+                elif resource_type_of(part) == "Binary":
+                    found |= self._fetch_file(part, name, links.get(part, FileLink(part)), stored.get(part))
                 else:
-                    found |= self._fetch_file(part, name, links[part]) if part in links else self.fetch(part)
+                    found |= self.fetch(part)
             except EhrRefusedError:
                 continue  # Ingest reports the missing part.
             except EhrError as error:
-                if isinstance(error, EhrDownError) or (isinstance(error, EhrTransientError) and part not in links):
-                    self._defer(name, f"it waits for {part}: {error}", resources)
+                is_linked = part in links and links[part].url != part
+                if isinstance(error, EhrDownError) or (isinstance(error, EhrTransientError) and not is_linked):
+                    self.defer(name, f"it waits for {part}: {error}", resources)
                 else:
                     self._report(name, FAILED, f"{part} cannot be read: {error}")
             waiting += [found[part]] if part in found and resource_type_of(part) == "Medication" else []
@@ -139,13 +172,13 @@ class ReferencedResourceFetcher:
                 detail = f"it was ingested without the labels of its encounter, which cannot be read: {error}"
                 self._report(name, STAY_UNREAD, detail)
             except EhrError as error:
-                self._defer(name, f"it waits for the labels of {stay}: {error}", resources)
+                self.defer(name, f"it waits for the labels of {stay}: {error}", resources)
             for each in resolved.get(stay, [stay]):
                 members.setdefault(each, []).append(name)
         # A stay that waits makes its own resources wait too.
         while stays := sorted(self.deferred & members.keys()):
             for name in members.pop(stays[0]):
-                self._defer(name, f"it waits for the labels of {stays[0]}", resources)
+                self.defer(name, f"it waits for the labels of {stays[0]}", resources)
         return {name: each for name, each in everything.items() if name not in resources}
 
     def _search_stays(self, patient_ids: Iterable[str]) -> dict[str, bytes]:
@@ -163,7 +196,7 @@ class ReferencedResourceFetcher:
             named += [each for each in queries if each.partition("?")[0] in STAYS]
         return named
 
-    def _defer(self, name: str, why: str, resources: Mapping[str, bytes]) -> None:
+    def defer(self, name: str, why: str, resources: Mapping[str, bytes]) -> None:
         """Defer a resource, and the results that take their labels from it."""
         waiting = [(name, why)]
         for each, detail in waiting:

@@ -8,7 +8,8 @@ A *pull* finds the chart's person in the EHR by MRN, searches the types that are
   count of notices from before its search, so a notice that arrives during the search keeps the kind due.
 * An *increment* is a search for only recent resources. It cannot show that a resource is gone.
 * A *part* is a Binary or a Medication, which is embedded in the record that refers to it. It can change while that
-  resource stays the same, so it has a digest of its own.
+  resource stays the same, so it has a digest of its own. A file that cannot be fetched or verified leaves the stored
+  one in place, with a problem.
 * A *problem* says why a kind or a resource is missing or outdated. Readers get it as a gap.
 
 A pull withdraws a record only if a read shows that the EHR no longer has it for this patient: a search may leave a
@@ -47,13 +48,13 @@ from node.hospital.ehr.fhir.increments import increment_condition, may_search_in
 from node.hospital.ehr.fhir.ingest import (
     NO_FILE,
     NOT_PERMITTED,
+    PART_MISSING,
     UNCLEAR,
     ChartSyncTarget,
     EhrIngester,
     SyncResult,
-    resource_digest,
 )
-from node.hospital.ehr.fhir.linked_files import part_names_of
+from node.hospital.ehr.fhir.linked_files import files_of, part_names_of
 from node.hospital.ehr.fhir.merges import UNMERGED, PatientMergeReconciler
 from node.hospital.ehr.fhir.opt_outs import CONSENT, EhrOptOutReader
 from node.hospital.ehr.fhir.patients import (
@@ -63,7 +64,7 @@ from node.hospital.ehr.fhir.patients import (
     is_another_patients,
 )
 from node.hospital.ehr.fhir.preparation import may_be_directive
-from node.hospital.ehr.fhir.references import STAYS, ReferencedResourceFetcher
+from node.hospital.ehr.fhir.references import STAYS, UNCHANGED, ReferencedResourceFetcher, resource_digest
 from node.hospital.ehr.fhir.replaced_server import (
     NOT_MIGRATED,
     has_former_patient,
@@ -74,7 +75,7 @@ from node.hospital.ehr.fhir.replaced_server import (
 )
 from node.hospital.ehr.fhir.searches import search_resource_type
 from node.hospital.ehr.fhir.threads import run_ehr_request
-from node.hospital.ehr.progress import RETRY_MS_MIN, SyncedResource, SyncStateStore, SyncWatermark
+from node.hospital.ehr.progress import RETRY_MS_MIN, SyncedFile, SyncedResource, SyncStateStore, SyncWatermark
 from node.hospital.ehr.statements.model import EHR, Protection
 from node.hospital.ehr.statements.service import StatementService, Subject
 from node.hospital.ehr.sync_problems import FAILED, LOST_ORIGINAL, WHOLE_CHART, SyncProblem
@@ -88,6 +89,7 @@ from node.hospital.people.unclaimed import OBJECTED
 from node.hospital.records.ingest.planner import IngestError
 from node.hospital.records.labels.service import LabelKeyUnavailableError
 from node.hospital.records.release.release_policy import FROZEN
+from node.hospital.vault.errors import VaultUnreachableError
 from node.ledger.contracts.entries import PEOPLE, former_hospitals, is_member_or_successor
 from node.ledger.contracts.signers import is_unclaimed_patient
 from node.settings.config import EhrSettings
@@ -100,6 +102,10 @@ RESULTS = ("DiagnosticReport", "Observation")
 PARTIAL = "source.partial"
 # A Binary or a Medication of an unchanged resource could not be read again.
 PART_UNREAD = "source.part_unread"
+_UNVERIFIED = (
+    "its link now returns another web page, which may not be the letter, so the stored one stays. "
+    "The EHR should change the resource too, or state the attachment's size or hash"
+)
 LABELS_S = 3.0
 OPT_OUTS_S = 2.0
 """The other searches wait so long for the opt-outs. A slower EHR's are read in the background."""
@@ -497,7 +503,9 @@ class ChartSynchroniser:
         read_ms = {} if before.is_requested else before.parts_read_ms
         due = {kind for kind, each in readings.items() if read_ms.get(kind, 0) < each.time_ms - PARTS_FRESH_MS}
         for name, content in unchanged.items():
-            if resource_type_of(name) in due:
+            entry = target.copies.entries[name]
+            has_unchecked_files = entry.parts and not entry.files and files_of(content, self._ehr.base)
+            if resource_type_of(name) in due or (has_unchecked_files and resource_type_of(name) in readings):
                 await self._compare_parts(target, reader, name, content, sync_result, {})
         if done := due - {each.kind for each in sync_result.problems if each.code == PART_UNREAD}:
             async with self._progress.change(target.patient) as progress:
@@ -519,20 +527,63 @@ class ChartSynchroniser:
         named = self._part_names(content)
         if before.is_withdrawn or not named:
             return
-        parts = await run_ehr_request(reader.read_parts, name, {name: content}, given)
-        if self._parts_digest(content, parts) == before.parts:
+        parts = await run_ehr_request(reader.read_parts, name, {name: content}, given, before.files)
+        same = {part: before.files[part] for part, each in parts.items() if each == UNCHANGED}
+        fetched = _fetched_files(reader, parts.keys() - same.keys())
+        if self._parts_digest(content, parts, same) == before.parts:
+            target.copies.entries[name] = replace(before, files=before.files | fetched)
             return
-        if named - parts.keys():
-            detail = "its document or its medicine cannot be read again, so its record may be outdated"
-            sync_result.problems.append(self._ingester.problem(name, PART_UNREAD, detail))
+        doubted = {
+            part
+            for part in reader.unverified & fetched.keys() & before.files.keys()
+            if fetched[part].hash != before.files[part].hash
+        }
+        if same and not doubted and named <= parts.keys():  # The new version needs all of them.
+            known = {part: each for part, each in parts.items() if part not in same}
+            parts = await run_ehr_request(reader.read_parts, name, {name: content}, known)
+        if doubted:
+            sync_result.problems.append(self._ingester.problem(name, PART_UNREAD, _UNVERIFIED))
+        elif missing := named - parts.keys():
+            sync_result.problems.append(self._part_unread(reader, name, missing))
         else:
             await self._ingest(target, reader, {name: content}, sync_result, parts)
+
+    def _part_unread(self, reader: ReferencedResourceFetcher, name: str, parts: Iterable[str]) -> SyncProblem:
+        detail = "its document or its medicine cannot be read again, so its record may be outdated"
+        return self._ingester.problem(name, PART_UNREAD, detail + _cause_of(reader, parts))
+
+    async def _keep_stored_files(
+        self,
+        target: ChartSyncTarget,
+        reader: ReferencedResourceFetcher,
+        name: str,
+        content: bytes,
+        sync_result: SyncResult,
+    ) -> dict[str, bytes]:
+        """Return the stored files of a changed resource whose fetch has failed, unless the EHR has deleted them."""
+        stored = target.copies.entries[name].files if name in target.copies.entries else {}
+        errors = {part: reader.errors[part] for part in stored.keys() & reader.errors.keys()}
+        links = {
+            part: link
+            for part, link in files_of(content, self._ehr.base).items()
+            if part in errors and not (isinstance(error := errors[part], EhrRefusedError) and error.shows_absence())
+        }
+        try:
+            kept = await in_thread(self._ingester.stored_files, target, name, links) if links else {}
+        except VaultUnreachableError as error:
+            reader.defer(name, f"it waits for its stored file: {error}", {name: content})
+            return {}
+        if kept:
+            reader.files |= {part: stored[part] for part in kept}
+            sync_result.problems.append(self._part_unread(reader, name, kept))
+        return kept
 
     def _part_names(self, content: bytes) -> set[str]:
         return part_names_of(content, self._ehr.base)
 
-    def _parts_digest(self, content: bytes, parts: Mapping[str, bytes]) -> str:
-        digests = [resource_digest(parts.get(name, b"")) for name in sorted(self._part_names(content))]
+    def _parts_digest(self, content: bytes, parts: Mapping[str, bytes], same: Mapping[str, SyncedFile]) -> str:
+        names = sorted(self._part_names(content))
+        digests = [same[name].digest if name in same else resource_digest(parts.get(name, b"")) for name in names]
         return resource_digest("".join(digests).encode()) if digests else ""
 
     async def _search_group(
@@ -653,26 +704,43 @@ class ChartSynchroniser:
             new = {name: content}
             if name not in reader.deferred and self._part_names(content):
                 new |= await run_ehr_request(reader.read_parts, name, resources, known)
+                if name not in reader.deferred:
+                    new |= await self._keep_stored_files(target, reader, name, content, sync_result)
             if name not in reader.deferred:
                 size_bytes += sum(len(each) for key, each in new.items() if key not in batch)
                 batch |= new
             if size_bytes > BATCH_BYTES_MAX:
-                await self._ingest_batch(target, batch, sync_result)
+                await self._ingest_batch(target, reader, batch, sync_result)
                 batch.clear()
                 size_bytes = 0
         if batch:
-            await self._ingest_batch(target, batch, sync_result)
+            await self._ingest_batch(target, reader, batch, sync_result)
+        entries = target.copies.entries
+        withdrawn = {name for name in changed if name in entries and entries[name].is_withdrawn}
+        sync_result.problems[:] = [
+            each for each in sync_result.problems if not (each.code == PART_UNREAD and each.entry in withdrawn)
+        ]
         # These were ingested with a problem. The empty digest makes the next pull try again.
         for name in {each.entry for each in sync_result.problems} & sync_result.outcomes.keys() & changed.keys():
             target.copies.entries[name] = replace(target.copies.entries[name], digest="")
 
-    async def _ingest_batch(self, target: ChartSyncTarget, batch: Mapping[str, bytes], sync_result: SyncResult) -> None:
+    async def _ingest_batch(
+        self,
+        target: ChartSyncTarget,
+        reader: ReferencedResourceFetcher,
+        batch: Mapping[str, bytes],
+        sync_result: SyncResult,
+    ) -> None:
         done = await self._ingester.ingest(target, batch)
         sync_result.outcomes.update(done.outcomes)
-        sync_result.problems.extend(done.problems)
+        for problem in done.problems:
+            cause = _cause_of(reader, self._part_names(batch[problem.entry])) if problem.code == PART_MISSING else ""
+            is_known = cause.strip(" ()") in problem.detail
+            sync_result.problems.append(problem if is_known else replace(problem, detail=problem.detail + cause))
         for name in done.outcomes:
-            digest = self._parts_digest(batch[name], batch)
-            target.copies.entries[name] = replace(target.copies.entries[name], parts=digest)
+            digest = self._parts_digest(batch[name], batch, {})
+            files = _fetched_files(reader, self._part_names(batch[name]))
+            target.copies.entries[name] = replace(target.copies.entries[name], parts=digest, files=files)
 
     async def _readings(self, patient: bytes, kinds: Iterable[str]) -> dict[str, SyncWatermark]:
         notices = (await self._progress.of(patient)).notices
@@ -741,6 +809,14 @@ def _in_order_of_attempt(resources: Mapping[str, bytes], failed_ms: Mapping[str,
     salt = max(failed_ms.values())
     names = sorted(resources, key=lambda name: (resource_type_of(name), resource_digest(f"{salt}{name}".encode())))
     return {name: resources[name] for name in names}
+
+
+def _fetched_files(reader: ReferencedResourceFetcher, parts: Iterable[str]) -> dict[str, SyncedFile]:
+    return {part: reader.files[part] for part in parts if part in reader.files}
+
+
+def _cause_of(reader: ReferencedResourceFetcher, parts: Iterable[str]) -> str:
+    return next((f" ({reader.errors[part]})" for part in sorted(parts) if part in reader.errors), "")
 
 
 def _is_unknown(ehr: EhrClient, name: str) -> bool:

@@ -13,9 +13,7 @@ import math
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import override
 
-from node.hospital.ehr.fhir.client import PROBE_MRN, EhrClient, EhrError, identifier_query
 from node.hospital.ehr.fhir.sync import FIRST_KINDS, ChartSynchroniser, ChartSyncOutcome
-from node.hospital.ehr.fhir.threads import run_ehr_request
 from node.hospital.ehr.progress import RETRY_MS_MAX, RETRY_MS_MIN, ChartSyncState, SyncStateStore
 from node.hospital.ehr.sync_problems import WHOLE_CHART
 from node.hospital.ehr.sync_triggers import emergency_patients_in, patients_to_sync_in
@@ -28,7 +26,6 @@ CHARTS_AT_ONCE = 4
 REFRESHES_AT_ONCE = 2
 DUE_AT_ONCE = 64
 """How many due charts become jobs at a time. The others wait in the queue, where they cost nothing."""
-CHECK_S = 60.0
 
 
 class SyncScheduler:
@@ -128,7 +125,7 @@ class PrioritySyncWorker(Worker[bytes]):
 
 
 class PeriodicSyncWorker(Worker[bytes]):
-    """Refreshes treated and replicated charts, repeats failed requests, and checks that the EHR still responds.
+    """Refreshes treated and replicated charts, and repeats failed requests.
 
     Each other chart is marked idle when its copy gets old. It then costs nothing until the next read or message.
     """
@@ -137,20 +134,10 @@ class PeriodicSyncWorker(Worker[bytes]):
     rescan_s = RETRY_MS_MIN / 1000
     needs_current_ledger = True
 
-    def __init__(
-        self,
-        context: MemberContext,
-        synchroniser: ChartSynchroniser,
-        progress: SyncStateStore,
-        ehr: EhrClient,
-        system: str,
-    ) -> None:
-        """``system`` is the hospital's MRN system."""
+    def __init__(self, context: MemberContext, synchroniser: ChartSynchroniser, progress: SyncStateStore) -> None:
         super().__init__(context)
         self._synchroniser = synchroniser
         self._progress = progress
-        self._ehr = ehr
-        self._system = system
         self._turns = SyncScheduler(self, self._refresh, REFRESHES_AT_ONCE)
         self._due_ms: dict[bytes, int] = {}
         self._queue: list[tuple[int, bytes]] = []
@@ -161,7 +148,6 @@ class PeriodicSyncWorker(Worker[bytes]):
     @override
     async def pending_jobs(self) -> list[bytes]:
         """Return the next due charts. After a start, each chart that is not idle is due once."""
-        await self._probe()
         if not self._is_loaded:
             for patient, state in (await self._progress.load()).items():
                 if _is_followed(state):
@@ -180,13 +166,6 @@ class PeriodicSyncWorker(Worker[bytes]):
         """Return how long the oldest due chart has waited, as a job or in the queue."""
         is_behind = self._queue and self.pending
         return max(super().delay_s(), (self._context.wall_ms() - self._queue[0][0]) / 1000 if is_behind else 0)
-
-    async def _probe(self) -> None:
-        if self._ehr.outage or self._context.wall_ms() - self._ehr.answered_ms >= CHECK_S * 1000:
-            try:
-                await run_ehr_request(self._ehr.search, identifier_query("Patient", f"{self._system}|{PROBE_MRN}"))
-            except EhrError as error:
-                self._ehr.outage = str(error)
 
     async def _refresh(self, patient: bytes) -> ChartSyncOutcome:
         state = await self._progress.of(patient)

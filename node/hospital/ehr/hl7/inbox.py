@@ -7,7 +7,8 @@ go in waves (``member.waves``). An urgent message joins none, and neither do tho
 results wait for one patient than her wave has patients, the first takes the others along to the ledger.
 
 * While the ledger or the disk fails, the failure is *transient*. The message is tried again after five seconds, and its
-  patient's later messages wait.
+  patient's later messages wait. If only the vault's files fail, they pass it, unless it is an ADT message: a letter
+  that waits for the bucket holds up no allergy.
 * A refused message is *parked*: later ones pass it, and it is tried again when its patient's entry in the index
   changes, or when it is sent again. An internal error parks it too, so that one message cannot stop the feed.
 * An *unusable* message cannot be understood, for example because it is damaged. It is parked from the start. If it
@@ -47,7 +48,7 @@ from node.hospital.ehr.hl7.errors import (
     StayNotStoredError,
 )
 from node.hospital.ehr.hl7.feed_log import FeedLog
-from node.hospital.ehr.hl7.inbox_queue import InboxQueue
+from node.hospital.ehr.hl7.inbox_queue import RETRY_S, InboxQueue
 from node.hospital.ehr.hl7.inbox_store import DiscardedMessages, InboxEntry, InboxStore, MessageFailure
 from node.hospital.ehr.hl7.partial_messages import PartialMessageHandler
 from node.hospital.ehr.hl7.unusable import UnusableMessage
@@ -69,15 +70,16 @@ from node.hospital.vault.errors import (
     VaultUnreachableError,
 )
 from node.hospital.vault.store import deferred_fsync
+from node.hospital.vault.vault import SMALL_BYTES_MAX
 
 MESSAGES_MAX = 100_000
 """Limits memory: each message has an entry there."""
 CROWDED_SHARE = 0.5
 """The rest of the inbox is kept free for messages that can be carried out."""
-RETRY_S = 5.0
 TURN_S = 20.0
 """How long a sender that waits for the commit waits for its patient's earlier messages."""
 _DISK_FAILURE = "the node cannot use its disk now"
+_FILES_FAILURE = "the node cannot store or open large records now"
 
 log = logging.getLogger("caretrace.source")
 
@@ -251,7 +253,7 @@ class Hl7Inbox(SingleJobWorker):
         """Carry out a message, and first those before it, for a caller who waits. Return why it is still here."""
         queue = self._queue
         deadline = trio.current_time() + TURN_S
-        while (entry := queue.entries.get(name)) and not entry.is_parked:
+        while (entry := queue.entries.get(name)) and not entry.lets_others_pass:
             first = queue.first_before(entry)
             if first.id != name and trio.current_time() > deadline:
                 return MessageFailure("http.busy", "earlier messages of this patient are still waiting", "transient")
@@ -260,7 +262,7 @@ class Hl7Inbox(SingleJobWorker):
                 await self._run(first)
             while first.id in queue.running:
                 await self._watchers.park()
-            if (after := queue.entries.get(first.id)) and after.failure and not after.is_parked:
+            if (after := queue.entries.get(first.id)) and after.failure and not after.lets_others_pass:
                 return after.failure
         return entry.failure if entry else None
 
@@ -321,12 +323,16 @@ class Hl7Inbox(SingleJobWorker):
     async def _run(self, entry: InboxEntry) -> None:
         """Make one attempt at an entry that the caller has started in the queue."""
         try:
-            with at_priority(Priority.FEED), joining_waves(lambda: self._queue.others_in_wave(entry) > 0):
+            # A large one may wait for the vault's files, and would keep one of the waves' few threads.
+            is_small = entry.size_bytes <= SMALL_BYTES_MAX
+            with at_priority(Priority.FEED), joining_waves(lambda: is_small and self._queue.others_in_wave(entry) > 0):
                 outcome = await self._attempt(entry)
             if isinstance(outcome, MessageFailure):
                 await self._record_failure(self._queue.entries[entry.id], outcome)
             else:
                 self._remove(entry, outcome)
+                if entry.failure:  # The vault's files may be back.
+                    self._queue.stop_waiting_for_files(self._queue.waiting_for_files)
         finally:
             self._queue.finish(entry)
             self._wake_up()
@@ -348,6 +354,8 @@ class Hl7Inbox(SingleJobWorker):
         except NoSecondPlaceError as error:
             return MessageFailure(error.code, str(error), "transient")
         except (VaultFullError, VaultUnreachableError) as error:
+            if error.is_of_files and entry.kind != "ADT":
+                return MessageFailure(error.code, _FILES_FAILURE, "files")
             return MessageFailure(error.code, _DISK_FAILURE, "transient")
         except VaultError as error:
             return MessageFailure(error.code, "a row of the store is damaged; see: caretrace vault verify", "refused")

@@ -1,7 +1,7 @@
 """Decides which message of the inbox is next. It does no I/O.
 
 The messages of one MRN run one at a time, in the order of their arrival. A merge is in the queues of both its MRNs.
-A parked message is in no queue, and returns to its old place.
+A parked message is in no queue, and returns to its old place. So does one that waits for the vault's files.
 
 A message is *routine* unless it is urgent, or an urgent one waits behind it. Each sort has its own places.
 """
@@ -10,11 +10,14 @@ from bisect import bisect_left, insort
 from collections import Counter
 from collections.abc import Iterable
 from heapq import heappop, heappush
-from itertools import takewhile
+from itertools import islice, takewhile
+
+from msgspec.structs import replace
 
 from node.hospital.ehr.hl7.inbox_store import InboxEntry
 from node.hospital.member.waves import RIDERS_MAX
 
+RETRY_S = 5.0
 URGENT_MAX = 16
 ROUTINE_MAX = RIDERS_MAX
 ROUTINE_BYTES_MAX = 64 << 20
@@ -31,6 +34,7 @@ class InboxQueue:
     Attributes:
         entries: all entries by id, in the order of their arrival.
         parked, restricting, running: the ids of some of them.
+        waiting_for_files: the ids of those that wait for the vault's files, in the order of their last attempts.
         size_bytes: the size of their messages.
     """
 
@@ -39,6 +43,8 @@ class InboxQueue:
         self.parked = set[str]()
         self.restricting = set[str]()
         self.running = set[str]()
+        self.waiting_for_files = dict[str, None]()
+        self._files_retry_at = 0.0
         self.size_bytes = 0
         self._routine_sizes = dict[str, int]()
         """The running messages that have begun as routine ones."""
@@ -72,6 +78,9 @@ class InboxQueue:
         if entry.is_parked:
             self.parked.add(entry.id)
             return
+        if entry.lets_others_pass:
+            self.waiting_for_files[entry.id] = None
+            return
         if retry_at is not None:
             self._retry_at[entry.id] = retry_at
         for mrn in _queue_names(entry):
@@ -88,11 +97,12 @@ class InboxQueue:
         self.restricting.discard(entry.id)
         self.parked.discard(entry.id)
         self._retry_at.pop(entry.id, None)
+        self.waiting_for_files.pop(entry.id, None)
         for mrn in (*entry.mrns, *entry.people):
             self._ids_by_mrn[mrn].remove(entry.id)
             if not self._ids_by_mrn[mrn]:
                 del self._ids_by_mrn[mrn]
-        if not entry.is_parked:
+        if not entry.lets_others_pass:
             for mrn in _queue_names(entry):
                 queue = self._queues[mrn]
                 del queue[bisect_left(queue, (entry.serial, entry.id))]
@@ -138,6 +148,16 @@ class InboxQueue:
         for each in [each for each, time in self._retry_at.items() if time <= now]:
             del self._retry_at[each]
             self._offer_heads(self.entries[each])
+        # One attempt shows whether the files are back, however many messages wait for them.
+        if self._files_retry_at <= now:
+            self._files_retry_at = now + RETRY_S
+            self.stop_waiting_for_files(islice(self.waiting_for_files, 1))
+
+    def stop_waiting_for_files(self, ids: Iterable[str]) -> None:
+        """Return entries that wait for the vault's files to their places."""
+        for entry in [self.entries[each] for each in ids]:
+            assert entry.failure, "it is why the entry waits"
+            self.put(replace(entry, failure=replace(entry.failure, kind="transient")))
 
     def take_next(self) -> InboxEntry | None:
         """Return an entry that may run now, if there is a place for it. The caller must ``start`` it."""
@@ -148,7 +168,7 @@ class InboxQueue:
             heappop(self._candidates)
             entry = self.entries.get(name)
             is_idle = name not in self.running and name not in self._retry_at
-            if entry and is_idle and not entry.is_parked and not self._blocker(entry):
+            if entry and is_idle and not entry.lets_others_pass and not self._blocker(entry):
                 return entry
         return None
 

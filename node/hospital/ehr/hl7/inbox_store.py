@@ -25,8 +25,14 @@ class MessageFailure(Struct, frozen=True):
 
     code: str
     detail: str
-    # A ``transient`` failure is retried soon, and the patient's later messages wait. The other two park the message.
-    kind: Literal["transient", "refused", "stay"]
+    # A ``transient`` failure is retried soon, and the patient's later messages wait. After ``files`` they pass. Neither
+    # is stored. The other two park the message.
+    kind: Literal["transient", "files", "refused", "stay"]
+
+    @property
+    def is_transient(self) -> bool:
+        """Whether it ends without anybody's decision."""
+        return self.kind in ("transient", "files")
 
 
 class InboxEntry(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -69,6 +75,11 @@ class InboxEntry(Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def is_parked(self) -> bool:
         """Whether it waits for a person or for a change, while later messages pass it."""
+        return self.failure is not None and not self.failure.is_transient
+
+    @property
+    def lets_others_pass(self) -> bool:
+        """Whether it is parked, or waits for the vault's files."""
         return self.failure is not None and self.failure.kind != "transient"
 
     @property

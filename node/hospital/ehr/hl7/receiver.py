@@ -136,4 +136,4 @@ class Hl7Receiver:
         # After ``stay``, the event has taken effect, and only its Encounter is not stored.
         if failure is None or failure.kind == "stay":
             return None
-        return Hl7Rejection(failure.code, failure.detail, failure.kind == "transient")
+        return Hl7Rejection(failure.code, failure.detail, failure.is_transient)

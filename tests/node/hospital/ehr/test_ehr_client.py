@@ -332,12 +332,9 @@ def test_only_the_ehr_s_own_404_or_410_means_that_a_resource_is_gone(client, ser
         client.read("Condition/c2")
 
 
-def test_a_binary_may_come_as_the_file_itself_and_a_number_may_have_any_character(client, server):
+def test_a_number_may_have_any_character(client, server):
     server.put(patient("p1", "47,11&x=|$"))
     assert [*client.search(identifier_query("Patient", f"{SYSTEM}|47,11&x=|$")).resources] == ["Patient/p1"]
-
-    answer_once(server, (200, {"Content-Type": "application/pdf"}, b"%PDF-"))
-    assert b'"contentType":"application/pdf","data":"JVBERi0="' in client.read("Binary/b1")
 
 
 @pytest.mark.parametrize(

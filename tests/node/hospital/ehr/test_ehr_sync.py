@@ -386,7 +386,7 @@ async def test_an_outage_shows_in_searches_and_in_the_status_and_ends_by_itself(
 
     town.ehr.intercept = lambda _: outcome(502, "bad gateway")
     town.source.client.answered_ms = 0
-    await town.source.refreshes.pending_jobs()
+    await town.probe()
     assert "status 502" in str([*town.source.conditions()])
 
 

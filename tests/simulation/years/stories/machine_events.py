@@ -3,7 +3,7 @@
 from caretrace.protocol.emergency import OUTAGE_SINCE
 from caretrace.protocol.members import ReplaceKeys, Upgrade
 from caretrace.protocol.versions import NEWEST
-from node.hospital.ehr.fhir.workers import CHECK_S
+from node.hospital.ehr.fhir.client import CHECK_S
 from node.hospital.member.workers import Worker
 from node.ledger.contracts.entries import load_validators
 from node.ledger.contracts.protocol import version_in_force
