@@ -462,7 +462,7 @@ class TaskNote(Struct, kw_only=True):
 class RecallTask(Struct, kw_only=True):
     """A recall's task: clear the ``shelf``, tell the ``patient`` or ``ward`` in ``who``, or trace the ``unnamed``.
 
-    A ``callback`` is for a patient who was contacted, and whose entry was then found to be a mistake.
+    A ``callback`` is for a patient who was contacted, and whose entry or recall was then found to be a mistake.
     """
 
     task: Hex
@@ -475,6 +475,13 @@ class RecallTask(Struct, kw_only=True):
     number: Omittable[str] = UNSET
     """The MRN of a patient whose name this member does not have, until the task is done."""
     notes: Omittable[list[TaskNote]] = UNSET
+    entered_as: Omittable[list[str]] = UNSET
+    """Each ``EnteredRecall`` whose list has this task."""
+    lot: Omittable[str] = UNSET
+    """The lot of a callback after an undone recall."""
+    contacted: Omittable[Time] = UNSET
+    """When its patient or ward last heard something that no longer holds."""
+    contacted_by: Omittable[Did | None] = UNSET
 
 
 class RecallNotice(Struct, kw_only=True):
@@ -497,7 +504,7 @@ class RecallNotice(Struct, kw_only=True):
     unnamed: Omittable[int] = UNSET
     reasons: Omittable[list[str]] = UNSET
     entered_as: Omittable[str] = UNSET
-    """The ``EnteredRecall`` of which this is just one lot."""
+    """The first ``EnteredRecall`` of this lot, if the ledger has no recall of it. Each task names all of its own."""
     packs_level: Omittable[int] = UNSET
     """As in ``LotStatus``."""
 
@@ -563,6 +570,8 @@ class EnteredRecall(Struct, kw_only=True):
     tasks: list[RecallTask]
     # It names every lot of the product, and ``lots`` is empty.
     all_lots: bool = False
+    undone: Omittable[Time] = UNSET
+    """When it was found to be a mistake. Its tasks are then the callbacks."""
 
 
 class UnreportedPack(Struct, kw_only=True):
@@ -584,6 +593,8 @@ class CounterNotices(Struct, kw_only=True):
     unreported: list[UnreportedPack]
     entered: Omittable[list[EnteredRecall]] = UNSET
     incomplete: Omittable[bool] = UNSET
+    undone: Omittable[list[EnteredRecall]] = UNSET
+    """The recalls that were undone after patients had been called."""
 
 
 class ImplantedDevice(Struct, kw_only=True):

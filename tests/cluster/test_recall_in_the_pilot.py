@@ -42,9 +42,25 @@ def test_a_pharmacist_gets_the_telephone_number_for_a_published_recall_also_afte
         pc.see(".recall .patient", ROSAS_PHONE)
         pc.see(".recall .patient", NOTE)
 
-        pc.press(".origin button", "Entered by mistake")
-        pc.press(".origin .grave")
-        pc.see("#recalls", "No recall has open tasks")
+        widen_and_undo_after_a_call(pc, pilot)
+
+
+def widen_and_undo_after_a_call(pc, pilot):
+    pc.press(".patient button", "Done")
+    pc.see(".patient.done", "Omar Haddad did this")
+    notice = ("--gtin", FOREIGN, "--all-lots", "--class", "1", "--reference", "D-18", "--yes")
+    wider = Trade(pilot).do("north", "recall", "--local", *notice)
+    pc.press(".patient .add-note")
+    pc.write("#task-note [name=note]", f"Told her to stop{ENTER}")
+    pc.see(".recall + .recall .patient.done", "Told her to stop")
+    pc.see(".recall:first-of-type .patient.done", "Omar Haddad did this")
+
+    Trade(pilot).do("north", "undo-recall", wider["recall"])
+    pc.press(".recall + .recall .origin button", "Entered by mistake")
+    pc.press(".origin .grave")
+    callback = pc.see(".callback:not(.done)", ROSAS_PHONE)
+    assert "Told her to stop" in callback
+    assert "Omar Haddad made the last contact" in callback
 
 
 def dispense_to_rosa(pc):
@@ -76,12 +92,14 @@ def take_notes_and_save_the_list(pc, folder):
     check(pc, "favicon")  # The test EHR has none.
     pc.keep_downloads(folder)
     pc.press(".recall .download")
-    saved = folder / f"recall-{FOREIGN}.csv"
+    saved = folder / f"recall-{FOREIGN}-D-17.csv"
     until(saved.exists)
     _, rosa = csv.DictReader(saved.read_text("utf-16").splitlines(), delimiter="\t")
     assert (rosa["Lot"], rosa["MRN"], rosa["Done"]) == ("K7", "N5001", "")
     assert ROSAS_PHONE in rosa["Telephone"]
-    assert rosa["Notes"].endswith(NOTE)
+    assert rosa["Notes"].endswith(f"Omar Haddad: {NOTE}")
+    assert (rosa["Notice"], rosa["Class"]) == ("D-17", "Recall, class 1")
+    assert "Omar Haddad dispensed it" in rosa["Packs"]
 
 
 def receive_four_of_five_packs(pc, pilot):

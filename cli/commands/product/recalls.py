@@ -257,7 +257,8 @@ def _format_matches(matches: RecallMatches) -> str:
 def undo_local_recall(session: Session, recall: str) -> CommandResult:
     """End a recall that was entered with --local by mistake. product lot shows its id.
 
-    Its packs can be dispensed again, and its patients get a correction. Call those again whom you have called.
+    Its packs can be dispensed again, and its patients get a correction. The pharmacy gets a task for each patient
+    whom it has called.
     """
     matches, fields = call_operation(session, UNDO_RECALL, OneRecall(recall))
     return CommandResult(fields, f"The recall is undone. It concerned {format_count(matches.patients, 'patient')}.")

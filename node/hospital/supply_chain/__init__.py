@@ -25,6 +25,7 @@ names it: its series and its number in it. A *holding* is loose stock, a contain
 | ``inventory`` | lists stock, shipments, recalls and quarantines |
 | ``arrivals`` | lists what a pharmacy can receive and unpack |
 | ``recall_work``, ``recall_notes`` | lists what a pharmacy must do about recalls, and stores its notes on that |
+| ``recall_contacts`` | decides whether a patient or a ward must be contacted again |
 | ``sending`` | submits transactions to the ledger through another member, so that they do not reveal the holder |
 | ``deliveries`` | sends messages to other members: about shipments, and reports about recalls |
 | ``recalls`` | writes those reports, and handles each recall once |

@@ -4,10 +4,12 @@ Such a *local* recall is not on the ledger, and binds no other member. All metho
 """
 
 import logging
+from collections.abc import Iterable
 from threading import Lock
 from typing import Literal
 
 import msgspec
+from msgspec.structs import replace
 
 from caretrace.protocol.product_state import Runs, unit_count
 from node.hospital.supply_chain.labels import normalise_lot
@@ -32,6 +34,7 @@ class LocalRecall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
         lots: as the notice writes them, by their normalised form.
         all_lots: it names every lot of the product, also those that this hospital records later.
         undone_ms: when it was found to be a mistake. It stays stored, so that its notices are retracted.
+        earlier: ``time_ms`` and ``undone_ms`` of each earlier time that it was entered.
     """
 
     id: str
@@ -45,6 +48,7 @@ class LocalRecall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     pharmacist: bytes = b""
     undone_ms: int = 0
     all_lots: bool = False
+    earlier: tuple[tuple[int, int], ...] = ()
 
     def has_lot(self, lot: str) -> bool:
         """Tell whether it is about a lot, however that is spelled."""
@@ -55,6 +59,21 @@ class LocalRecall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
         if not self.serials or (serial and serial.upper() in self.serials):
             return "recalled"
         return "" if serial else "possibly"
+
+
+def past_combinations(recalls: Iterable[LocalRecall]) -> list[list[LocalRecall]]:
+    """Return each combination of these recalls that has been in force, with the times that they had then."""
+    entries = [
+        replace(recall, time_ms=time_ms, undone_ms=undone_ms)
+        for recall in recalls
+        for time_ms, undone_ms in (*recall.earlier, (recall.time_ms, recall.undone_ms))
+    ]
+    changes_ms = sorted({0, *(time_ms for each in entries for time_ms in (each.time_ms, each.undone_ms))})
+    in_force = (
+        tuple(each for each in entries if each.time_ms <= then_ms and not 0 < each.undone_ms <= then_ms)
+        for then_ms in changes_ms
+    )
+    return [*{tuple((each.id, each.time_ms) for each in some): [*some] for some in in_force}.values()]
 
 
 class LocalRecallStore:
@@ -87,11 +106,29 @@ class LocalRecallStore:
             return [], False
         return sorted((each for row in rows for each in row), key=lambda each: -each.time_ms), len(rows) == count
 
-    def put(self, recall: LocalRecall) -> None:
-        """Store a recall, in place of the one with its id."""
+    def enter(self, recall: LocalRecall) -> None:
+        """Store a recall, unless it is in force already."""
         key = recall.gtin.encode()
         with self._changing:
-            self._rows.put(key, _with_other_ids([recall], self._rows.get(key) or []))
+            stored = self._rows.get(key) or []
+            if same := next((each for each in stored if each.id == recall.id), None):
+                if not same.undone_ms:
+                    return
+                recall = replace(recall, earlier=(*same.earlier, (same.time_ms, same.undone_ms)))
+            recall = replace(recall, time_ms=_after_all(stored, recall.time_ms))
+            self._rows.put(key, _with_other_ids([recall], stored))
+
+    def undo(self, recall: LocalRecall, now_ms: int) -> None:
+        """End a recall."""
+        key = recall.gtin.encode()
+        with self._changing:
+            stored = self._rows.get(key) or []
+            self._rows.put(key, _with_other_ids([replace(recall, undone_ms=_after_all(stored, now_ms))], stored))
+
+
+def _after_all(recalls: list[LocalRecall], now_ms: int) -> int:
+    """The times order a product's changes, also if the clock was set back."""
+    return max([now_ms, *(max(each.time_ms, each.undone_ms) + 1 for each in recalls)])
 
 
 def count_recalled(stock: StockLocator, local: LocalRecallStore, series: bytes, runs: Runs) -> int:

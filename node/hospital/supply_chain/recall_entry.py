@@ -5,7 +5,6 @@ import re
 from collections.abc import Iterable
 
 import msgspec
-from msgspec.structs import replace
 
 from caretrace.answers.product import LotMatch, Product, RecallMatches
 from caretrace.keys.did import encode_did
@@ -95,8 +94,7 @@ class LocalRecallService:
         matches.was_entered = any(each.id == recall.id for each in self._recalls.of_product(gtin))
         if not notice.dry_run:
             self._stock_store.catalog.change_products(put=filter(None, [matches.product]), remove=())
-            if not matches.was_entered:
-                self._recalls.put(recall)
+            self._recalls.enter(recall)
         return matches
 
     def undo(self, recall_id: str, pharmacist: bytes) -> RecallMatches:
@@ -110,7 +108,7 @@ class LocalRecallService:
         if recall is None:
             raise SupplyChainError("product.no_recall", "no recall with this id was entered here", "recall")
         if not recall.undone_ms:
-            self._recalls.put(replace(recall, undone_ms=self._context.wall_ms()))
+            self._recalls.undo(recall, self._context.wall_ms())
             log.info("%s undid the recall %s", encode_did(pharmacist) if pharmacist else "the operator", recall.id)
         return self._count(recall)
 

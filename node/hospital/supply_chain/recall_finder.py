@@ -5,7 +5,7 @@ import logging
 from caretrace.protocol.product import LotRecalled, lot_id
 from caretrace.protocol.product_state import LOTS, SERIES
 from node.hospital.supply_chain.labels import normalise_lot, shorter_lots
-from node.hospital.supply_chain.local_recalls import Involvement, LocalRecall, LocalRecallStore
+from node.hospital.supply_chain.local_recalls import Involvement, LocalRecall, LocalRecallStore, past_combinations
 from node.hospital.supply_chain.lot_stock import LotStockLocator
 from node.hospital.supply_chain.recall_rules import LotRecall, find_involvement
 from node.hospital.supply_chain.recipient_store import GivenItem, ItemGroup
@@ -41,7 +41,8 @@ class RecallFinder:
     def recall_of(self, gtin: str, lot: str) -> LotRecall | None:
         """Return how a lot is recalled; None if no pack of it is."""
         local = [each for each in self.local.of_product(gtin) if each.has_lot(lot)]
-        return self._with_ledger(gtin, lot, local)
+        (recall,) = self._with_ledger(gtin, lot, [local])
+        return recall if recall.is_in_force else None
 
     def lots_of(self, recall: LocalRecall) -> list[str]:
         """Return a recall's lots. "All lots" are those that this member has, or gave out."""
@@ -57,14 +58,17 @@ class RecallFinder:
         stored = self._recipients.store.lots_of_product(recall.gtin)
         return sorted(on_ledger.union(lot for lot in stored if normalise_lot(lot) not in covered))
 
-    def _with_ledger(self, gtin: str, lot: str, local: list[LocalRecall]) -> LotRecall | None:
+    def _with_ledger(self, gtin: str, lot: str, combinations: list[list[LocalRecall]]) -> list[LotRecall]:
         state = self._ledger.state
         entry = LOTS.get(state, lot_id(gtin, lot))
         series = self._recipients.series_of_lot(gtin, lot)
-        reasons = (*show_recall_reasons(state, lot_id(gtin, lot)), *sorted(each.reason or "" for each in local))
+        stated = show_recall_reasons(state, lot_id(gtin, lot))
         level = entry.level if entry else None
-        recall = LotRecall(gtin, lot, level, series, [*dict.fromkeys(filter(None, reasons))], local)
-        return recall if recall.level or recall.has_recalled_packs else None
+        recalls = []
+        for local in combinations:
+            reasons = (*stated, *sorted(each.reason or "" for each in local))
+            recalls.append(LotRecall(gtin, lot, level, series, [*dict.fromkeys(filter(None, reasons))], local))
+        return recalls
 
     def level_of_packs(self, recall: LotRecall) -> int | None:
         """Return the most serious class of the ledger's recalls of single packs; None if its block may be missing."""
@@ -98,13 +102,18 @@ class RecallFinder:
 
     def all(self) -> tuple[list[LotRecall], bool]:
         """Return the recalls in force by lot, and whether no damage hides any."""
+        recalls, is_complete = self.with_undone()
+        return [each for each in recalls if each.is_in_force], is_complete
+
+    def with_undone(self) -> tuple[list[LotRecall], bool]:
+        """Return the same, and the lots whose recalls were all undone."""
         entered, is_complete = self.local.all()
         local = dict[tuple[str, str], list[LocalRecall]]()
         spellings = dict[tuple[str, str], str]()
         try:
             lots = self._lots_recalled_on_ledger()
             for each in reversed(entered):
-                named = [] if each.undone_ms else self.lots_of(each)
+                named = self.lots_of(each)
                 for key, lot in {normalise_lot(lot): lot for lot in named}.items():
                     local.setdefault((each.gtin, key), []).append(each)
                     spellings.setdefault((each.gtin, key), lot)
@@ -116,8 +125,14 @@ class RecallFinder:
             return [], False
         for gtin, key in local.keys() - {(gtin, normalise_lot(lot)) for gtin, lot in lots}:
             lots.add((gtin, spellings[gtin, key]))
-        found = (self._with_ledger(gtin, lot, local.get((gtin, normalise_lot(lot)), [])) for gtin, lot in sorted(lots))
-        return [*filter(None, found)], is_complete
+        found = (self._with_history(gtin, lot, local.get((gtin, normalise_lot(lot)), [])) for gtin, lot in sorted(lots))
+        return [*found], is_complete
+
+    def _with_history(self, gtin: str, lot: str, entered: list[LocalRecall]) -> LotRecall:
+        in_force = [each for each in entered if not each.undone_ms]
+        past = (each for each in past_combinations(entered) if each != in_force)
+        recall, *earlier = self._with_ledger(gtin, lot, [in_force, *past])
+        return recall._replace(earlier=tuple(earlier))
 
     def _lots_recalled_on_ledger(self) -> set[tuple[str, str]]:
         if (recalled := LedgerIndex(self._ledger).find_recalled_lots()) is not None:

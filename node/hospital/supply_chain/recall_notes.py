@@ -45,7 +45,7 @@ class RecallNoteStore:
 
     def of_task(self, recall: RecallNotice | EnteredRecall, task: RecallTask) -> list[TaskNote]:
         """Return a task's notes, the oldest first."""
-        name = _name_of(recall)
+        name = _name_of(recall, task)
         return [
             TaskNote(
                 time=format_time_ms(each.time_ms),
@@ -59,7 +59,7 @@ class RecallNoteStore:
 
     def add(self, recall: RecallNotice | EnteredRecall, task: RecallTask, note: StoredTaskNote) -> None:
         """Add a note to a task, unless it repeats the last one at once."""
-        note = replace(note, recall=_name_of(recall))
+        note = replace(note, recall=_name_of(recall, task))
         key = _row_key(note.recall, task)
         with self._changing:
             stored = self._rows.get(key) or []
@@ -75,8 +75,10 @@ def _repeats(note: StoredTaskNote, last: StoredTaskNote) -> bool:
     return replace(note, time_ms=last.time_ms) == last and note.time_ms - last.time_ms < _REPEATED_WITHIN_MS
 
 
-def _name_of(recall: RecallNotice | EnteredRecall) -> str:
-    return recall.recall if isinstance(recall, EnteredRecall) else f"{recall.gtin} {normalise_lot(recall.lot)}"
+def _name_of(recall: RecallNotice | EnteredRecall, task: RecallTask) -> str:
+    if isinstance(recall, RecallNotice):
+        return f"{recall.gtin} {normalise_lot(recall.lot)}"
+    return f"{recall.gtin} {normalise_lot(task.lot)}" if task.lot else recall.recall
 
 
 def _row_key(recall: str, task: RecallTask) -> bytes:

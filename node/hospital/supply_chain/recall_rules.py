@@ -19,7 +19,10 @@ UnitLookup = Callable[[GivenItem], list[bool]]
 
 
 class LotRecall(NamedTuple):
-    """All recalls of one lot together. The ledger has a class only for a whole lot, and single packs in ``series``."""
+    """All recalls of one lot together. The ledger has a class only for a whole lot, and single packs in ``series``.
+
+    ``earlier`` has the same lot under each combination of local recalls that has been in force.
+    """
 
     gtin: str
     lot: str
@@ -27,6 +30,12 @@ class LotRecall(NamedTuple):
     series: dict[bytes, SeriesEntry]
     reasons: list[str]
     local: list[LocalRecall]
+    earlier: tuple[LotRecall, ...] = ()
+
+    @property
+    def is_in_force(self) -> bool:
+        """Whether any pack is recalled now."""
+        return bool(self.level) or self.has_recalled_packs
 
     @property
     def level(self) -> int | None:

@@ -6,24 +6,23 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from caretrace.answers.product import DispensedPack, EnteredRecall, RecallNotice, RecallTask
 from caretrace.keys.did import encode_did
-from caretrace.protocol.codec import encode, tagged_digest
-from caretrace.protocol.product_state import Runs, unit_count
+from caretrace.protocol.product_state import Runs
 from node.hospital.member.context import MemberContext
 from node.hospital.supply_chain.implants import ImplantRegistry
 from node.hospital.supply_chain.inventory import InventoryQueries
 from node.hospital.supply_chain.labels import normalise_lot
 from node.hospital.supply_chain.local_recalls import Involvement, LocalRecall
+from node.hospital.supply_chain.recall_contacts import LotContacts, show_task, task_id
 from node.hospital.supply_chain.recall_finder import RecallFinder
 from node.hospital.supply_chain.recall_rules import LotRecall
 from node.hospital.supply_chain.recipient_store import DAMAGED, GivenItem
 from node.hospital.supply_chain.recipients import RecipientRegister
 from node.hospital.supply_chain.stock_store.store import StockStore
 from node.hospital.vault.errors import VaultError
-from node.ledger.views.rendering import format_time_ms, format_time_s
+from node.ledger.views.rendering import format_time_ms
 
 log = logging.getLogger("caretrace.trade")
 
@@ -38,8 +37,14 @@ class RecallOverview(NamedTuple):
 
     recalls: list[RecallNotice]
     entered: list[EnteredRecall]
+    undone: list[EnteredRecall]
     misdirected: set[PatientAndLot]
     is_complete: bool
+
+    @property
+    def with_tasks(self) -> list[RecallNotice | EnteredRecall]:
+        """Everything that has tasks."""
+        return [*self.recalls, *self.entered, *self.undone]
 
 
 class RecallNews(NamedTuple):
@@ -56,16 +61,16 @@ class RecallNews(NamedTuple):
 class _LotWork(NamedTuple):
     notice: RecallNotice
     misdirected: set[PatientAndLot]
+    callbacks: list[RecallTask]
+    """For the patients whom only undone recalls have named."""
 
 
 class RecallTaskList:
     """The recalls that concern this member, each with its tasks.
 
-    A task's id is a digest of what it is about. So it opens again if its recall gets more serious or names more
-    packs, and the shelf's task also if the number of packs in stock changes.
-
-    A patient or a ward is contacted in *rounds*, each with its own task. The next round begins when a pack is assigned
-    to them after the contact, or when a callback has told the patient that the recall does not concern her.
+    A task belongs to a lot. If several entered recalls name its recipient, each of them lists the same task.
+    ``recall_contacts`` decides when a contact is needed again. The other tasks open again with each change of the
+    recall, and of the number of their packs.
 
     A finished recall stays in memory until one of its inputs changes. No pack is dispensed or returned without a
     change of the held packs, or of its series' entry or trail. An MRN that has moved shows within an hour.
@@ -90,7 +95,7 @@ class RecallTaskList:
 
     def overview(self) -> RecallOverview:
         """Return the recalls by lot, and those that were entered here."""
-        recalls, is_complete = self._finder.all()
+        recalls, is_complete = self._finder.with_undone()
         work = list[_LotWork]()
         for recall in recalls:
             try:
@@ -106,15 +111,23 @@ class RecallTaskList:
             if stored or any(held.values()):
                 work.append(self._load(recall, held, stored))
         local, _ = self._finder.local.all()
+        callbacks = defaultdict[str, list[RecallTask]](list)
+        for task in (task for each in work for task in each.callbacks):
+            for name in task.entered_as or ():
+                callbacks[name].append(task)
         return RecallOverview(
             # The state has no class for single packs.
             sorted((each.notice for each in work if each.notice.tasks), key=lambda each: each.level or 0),
-            [self._show_entered(each) for each in local if not each.undone_ms],
+            [self._show_entered(each, [self._shelf_check(each)]) for each in local if not each.undone_ms],
+            [self._show_entered(each, callbacks[each.id]) for each in local if each.id in callbacks],
             {patient for each in work for patient in each.misdirected},
             is_complete,
         )
 
-    def _show_entered(self, recall: LocalRecall) -> EnteredRecall:
+    def _shelf_check(self, recall: LocalRecall) -> RecallTask:
+        return show_task(self._stock_store.recalls, task_id((recall.id, recall.time_ms)), "shelf", None)
+
+    def _show_entered(self, recall: LocalRecall, tasks: list[RecallTask]) -> EnteredRecall:
         return EnteredRecall(
             recall=recall.id,
             gtin=recall.gtin,
@@ -125,8 +138,9 @@ class RecallTaskList:
             reference=recall.reference,
             entered=format_time_ms(recall.time_ms),
             entered_by=encode_did(recall.pharmacist) if recall.pharmacist else None,
-            tasks=[self._task(_task_id((recall.id, recall.time_ms)), "shelf", None)],
+            tasks=tasks,
             all_lots=recall.all_lots,
+            undone=format_time_ms(recall.undone_ms) if recall.undone_ms else UNSET,
         )
 
     def _load(self, recall: LotRecall, held: dict[bytes, Runs], stored: list[GivenItem]) -> _LotWork:
@@ -140,20 +154,20 @@ class RecallTaskList:
         finished = self._finished.get((recall.gtin, recall.lot))
         if finished and finished[0] == inputs:
             return finished[1]
-        work = self._work(recall, held, self._inventory.concerned(held, stored, recall))
+        work = self._work(recall, held, self._inventory.concerned(held, stored, None))
         # A patient with an implant may refuse or permit to be named at any time.
-        if all(task.done for task in work.notice.tasks) and not any(each.is_implant for each in stored):
+        is_finished = all(task.done for task in (*work.notice.tasks, *work.callbacks))
+        if is_finished and not any(each.is_implant for each in stored):
             self._finished[recall.gtin, recall.lot] = inputs, work
         return work
 
     def _work(self, recall: LotRecall, held: dict[bytes, Runs], items: list[GivenItem]) -> _LotWork:
-        here = self._inventory.locate(held, items, recall)
-        lot = normalise_lot(recall.lot)
-        # Patients compare the lot with their pack, so its spelling counts more than the notice's.
-        spellings = (each.lot for each in items if not recall.series and normalise_lot(each.lot) == lot)
+        named = [each for each in items if self._finder.involvement(recall, each)]
+        here = self._inventory.locate(held, named, recall)
+        contacts = LotContacts(self._stock_store.recalls, recall, items, self._finder.involvement)
         notice = RecallNotice(
             gtin=recall.gtin,
-            lot=next(spellings, recall.lot),
+            lot=contacts.spelling(recall),
             level=recall.level,
             shelf=here.recalled,
             recalled_packs=here.recalled_packs,
@@ -166,17 +180,23 @@ class RecallTaskList:
             reasons=recall.reasons or UNSET,
             packs_level=self._finder.level_of_packs(recall) or UNSET,
         )
-        if len(recall.local) == 1 and not (recall.ledger_level or recall.has_recalled_packs):
+        if recall.local and not (recall.ledger_level or recall.has_recalled_packs):
             notice.entered_as = recall.local[0].id
         # A patient is misdirected if all her entries of this lot are cancelled. Her notice must be retracted.
-        wrong = self._charts(each for each in items if each.is_cancelled)
+        wrong = self._by_chart(each for each in named if each.is_cancelled)
         if wrong:
-            wrong -= self._charts(each for each in items if not each.is_cancelled)
-        notice.tasks = self._tasks(notice, recall, items, wrong)
-        return _LotWork(notice, {(patient, lot) for patient in wrong})
+            right = self._by_chart(each for each in named if not each.is_cancelled)
+            wrong = {patient: entries for patient, entries in wrong.items() if patient not in right}
+        notice.tasks = self._tasks(notice, recall, contacts, items, wrong)
+        misdirected = {(patient, normalise_lot(recall.lot)) for patient in wrong}
+        return _LotWork(notice, misdirected, self._callbacks_after_undo(recall, contacts, items))
 
-    def _charts(self, items: Iterable[GivenItem]) -> set[bytes]:
-        return {self._recipients.current_chart(each.patient) for each in items if each.patient}
+    def _by_chart(self, items: Iterable[GivenItem]) -> dict[bytes, list[GivenItem]]:
+        found = defaultdict[bytes, list[GivenItem]](list)
+        for each in items:
+            if each.patient:
+                found[self._recipients.current_chart(each.patient)].append(each)
+        return found
 
     def _by_recipient(self, items: list[GivenItem]) -> dict[str, list[GivenItem]]:
         """Return what each recipient got, by the patient's DID or the ward's name."""
@@ -187,65 +207,65 @@ class RecallTaskList:
         return found
 
     def _tasks(
-        self, notice: RecallNotice, recall: LotRecall, items: list[GivenItem], wrong: set[bytes]
+        self,
+        notice: RecallNotice,
+        recall: LotRecall,
+        contacts: LotContacts,
+        items: list[GivenItem],
+        wrong: dict[bytes, list[GivenItem]],
     ) -> list[RecallTask]:
         got = self._by_recipient(items)
-        extent = sum(unit_count(each.recalled) for each in recall.series.values())
-        # A recall that was undone and entered again needs new calls.
-        revision = sum(each.time_ms for each in recall.local)
         now_ms = self._context.wall_ms()
 
-        def name(kind: str, who: str | None, count: int) -> bytes:
-            # This is stored. A change of its fields opens all finished tasks again.
-            return _task_id((notice.gtin, notice.lot, notice.level, extent + revision, kind, who, count))
+        def count(kind: str, packs: int) -> RecallTask:
+            task = contacts.task(kind, None, packs)
+            task.entered_as = [each.id for each in recall.local] or UNSET
+            return task
 
-        def task(kind: str, who: str | None, count: int) -> RecallTask:
-            packs = _show_packs(got[who]) if who in got else UNSET
-            return replace(self._task(name(kind, who, count), kind, who), packs=packs)
+        def contact(kind: str, who: str) -> RecallTask:
+            task = contacts.contact_task(kind, who, got[who], now_ms)
+            task.packs = _show_packs([each for each in got[who] if self._finder.involvement(recall, each)]) or UNSET
+            task.entered_as = [each.id for each in _naming(recall, got[who])] or UNSET
+            return task
 
-        def done_s(kind: str, who: str, number: int) -> int | None:
-            done = self._stock_store.recalls.task_done(name(kind, who, number))
-            return done[1] if done else None
-
-        def last_round(kind: str, who: str) -> int:
-            # A time in the future would outdate every contact.
-            times_ms = (each.assigned_ms for each in got.get(who, ()) if each.assigned_ms <= now_ms)
-            newest_s = max(times_ms, default=0) // 1000
-            number = 0
-            while (told_s := done_s(kind, who, number)) is not None and (
-                newest_s > told_s or done_s("callback", who, number) or done_s(kind, who, number + 1)
-            ):
-                number += 1
-            return number
-
-        def callbacks(did: str) -> list[RecallTask]:
-            number = last_round("patient", did)
-            # If she has not been contacted in this round, the previous one has ended with its callback.
-            told = number if done_s("patient", did, number) else number - 1
-            return [task("callback", did, told)] if told >= 0 else []
+        def callbacks() -> Iterable[RecallTask]:
+            for did, entries in sorted((encode_did(patient), entries) for patient, entries in wrong.items()):
+                if last := contacts.last_contact("patient", did):
+                    task = contacts.callback_task(did, last)
+                    task.entered_as = [each.id for each in _naming(recall, entries)] or UNSET
+                    yield task
 
         return [
             # Take the packs off the shelf, call each patient and ward, and look for those who cannot be named.
-            *([task("shelf", None, notice.recalled_packs)] if notice.recalled_packs else []),
-            *(task("patient", did, last_round("patient", did)) for did in (*notice.patients, *(notice.returned or ()))),
-            *(each for did in sorted(map(encode_did, wrong)) for each in callbacks(did)),
-            *(task("ward", ward, last_round("ward", ward)) for ward in notice.wards),
-            *([task("unnamed", None, notice.unnamed)] if notice.unnamed else []),
+            *([count("shelf", notice.recalled_packs)] if notice.recalled_packs else []),
+            *(contact("patient", did) for did in (*notice.patients, *(notice.returned or ()))),
+            *callbacks(),
+            *(contact("ward", ward) for ward in notice.wards),
+            *([count("unnamed", notice.unnamed)] if notice.unnamed else []),
         ]
 
-    def _task(self, name: bytes, kind: str, who: str | None) -> RecallTask:
-        pharmacist, time_s = self._stock_store.recalls.task_done(name) or (b"", None)
-        return RecallTask(
-            task=name.hex(),
-            kind=kind,
-            who=who,
-            done=None if time_s is None else format_time_s(time_s),
-            done_by=encode_did(pharmacist) if pharmacist else None,
-        )
+    def _callbacks_after_undo(
+        self, recall: LotRecall, contacts: LotContacts, items: list[GivenItem]
+    ) -> list[RecallTask]:
+        """Return a task for each patient who was called, and whom no recall of this lot names any more."""
+        if not any(each.undone_ms for version in recall.earlier for each in version.local):
+            return []
+        tasks = []
+        for patient, entries in self._by_chart(items).items():
+            did = encode_did(patient)
+            shown = [each for each in entries if self._implants.name_patient(each)]
+            is_named = any(self._finder.involvement(recall, each) for each in entries)
+            if shown and not is_named and (last := contacts.last_contact("patient", did)):
+                task = contacts.callback_task(did, last)
+                task.packs = _show_packs([each for each in shown if each.is_in_recalls]) or UNSET
+                task.lot = contacts.spelling(last.version)
+                task.entered_as = [each.id for each in _naming(last.version, shown)]
+                tasks.append(task)
+        return tasks
 
 
-def _task_id(about: tuple[object, ...]) -> bytes:
-    return tagged_digest(b"CARETRACE/recall-task/1", encode(about))
+def _naming(recall: LotRecall, items: list[GivenItem]) -> list[LocalRecall]:
+    return [local for local in recall.local if any(local.names(each.serial) for each in items)]
 
 
 def _show_packs(items: list[GivenItem]) -> list[DispensedPack]:

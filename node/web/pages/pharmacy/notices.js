@@ -11,7 +11,7 @@ import { classOf, openTasks, recallsOf } from './recalls.js';
 /**
  * @typedef {{ serial: string | null, lot: string | null, given: string, refusal: string | null }} UnreportedPack
  * @typedef {{ connected: boolean, recalls: import('./recalls.js').Recall[], unreported: UnreportedPack[],
- *   entered?: import('./recalls.js').EnteredRecall[], incomplete?: boolean }} Notices
+ *   entered?: import('./recalls.js').EnteredRecall[], undone?: import('./recalls.js').EnteredRecall[], incomplete?: boolean }} Notices
  */
 
 const RECALLS_SHOWN_MAX = 3;
@@ -28,7 +28,7 @@ const recallNotice = (recall) => html`
 const enteredNotice = (recall) => html`
   <li>
     <p><strong>${classOf(recall)}:</strong> ${productName(recall)}, ${recall.all_lots ? words('recalls.allLots') : words('goods.ofLot', { lot: someOf(recall.lots) })}.</p>
-    <a href="#recalls">${recall.byLot?.length ? words('recalls.open', { count: openTasks(recall) }) : words('recalls.checkShelf')}</a>
+    <a href="#recalls">${recall.byLot?.length || recall.undone ? words('recalls.open', { count: openTasks(recall) }) : words('recalls.checkShelf')}</a>
   </li>`;
 
 /** @param {UnreportedPack} pack */

@@ -6,15 +6,20 @@ import { ask, closeDialogs } from '../view.js';
 import { trying } from './frame.js';
 
 /** @typedef {{ time: string, by: string | null, text: string, not_reached: boolean }} Note */
+/** @typedef {import('./goods.js').Here & { ownName: string | null }} NamedHere */
 
 /**
- * @param {import('./goods.js').Here} here
+ * Never "You": others read the printouts and files.
+ * @param {NamedHere} here
  * @param {string | null} did
  */
-export const staffName = ({ names }, did) => (did ? names.person(did).name : words('recalls.operator'));
+export function staffName({ me, names, ownName }, did) {
+  if (!did) return words('recalls.operator');
+  return did === me.did ? ownName ?? words('who.person', { end: did.slice(-6) }) : names.person(did).name;
+}
 
 /**
- * @param {import('./goods.js').Here} here
+ * @param {NamedHere} here
  * @param {Note} note
  */
 export function noteWords(here, { time: noted, by, text, not_reached: notReached }) {
