@@ -5,7 +5,6 @@ from dataclasses import replace
 
 import pytest
 
-from testnet.cluster import stop_node
 from tests.support.past_release import RELEASE_0_12, past_release
 from tests.support.product_commands import Trade
 from tests.support.product_ledger import GTIN, LOT, PREFIX
@@ -58,9 +57,9 @@ def test_stored_implants_keep_their_patients_and_states_and_can_be_corrected(tmp
         old.ask(*["consent", "revoke", "--patient", "cy", "--to", "north", "--node", "north"])
         before = recall_lists(old)
         assert (len(before["here"]["patients"]), before["here"]["unnamed"]) == (2, 1)
-        stop_node(old.place("north"))
+        old.ask("testnet", "down")
         new = replace(old, program=installed_program())
-        new.start("north")
+        new.ask("testnet", "up")
 
         assert recall_lists(new) == before
         assert product(new, f"lot {OWN}")["here"]["quarantined_packs"] == 1, "the returned one"

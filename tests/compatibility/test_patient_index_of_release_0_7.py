@@ -50,7 +50,8 @@ def upgraded(tmp_path_factory):
         send_by_mllp(port, b"MSH|^~\\&|||||||ADT^A40|1|P|2.5\rPID|1||106||Alt^Ida||19600102\rMRG|105")
         charts = {mrn: chart_of(old, mrn) for mrn in ("101", "102", "103", "104", "105", "106")}
         old.add_record(charts["101"])
-        replace(old, program=installed_program()).restart("east", "west")
+        old.ask("testnet", "down")
+        replace(old, program=installed_program()).ask("testnet", "up")
         runner = DemoRunner(folder)
         ports = connect_adt_feed(runner, north, south), connect_adt_feed(runner, south, old.place("east"))
         vote_for_treatment_based_access(runner, old.cluster)

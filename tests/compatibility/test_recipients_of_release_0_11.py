@@ -78,12 +78,12 @@ def test_the_recall_lists_outlast_the_upgrade_and_the_restore_of_an_older_stock_
         before = recall_lists(old)
         assert before["lots"][0]["patients"] == sorted(dids.values())
         north = old.place("north")
-        stop_node(north)
+        old.ask("testnet", "down")
         shutil.copytree(north.home / "trade", tmp_path / "trade")
         new = replace(old, program=installed_program())
 
         for _ in range(2):
-            new.start("north")
+            new.ask("testnet", "up")
             assert recall_lists(new) == before
             stop_node(north)
             shutil.rmtree(north.home / "trade")

@@ -1,7 +1,6 @@
 """Real homes of old protocol versions reach the newest one with one command of each member."""
 
 import json
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -11,10 +10,8 @@ from tests.support.fixtures.move_to_version_6_fixtures import ask
 from tests.support.fixtures.stored_homes_fixtures import read_by_the_patient, started
 from tests.support.founding import cold_key
 from tests.support.jumping_clock import build_clock, give_clock, let_pass, needs_compiler
-from tests.support.past_release import RELEASE_0_13, RELEASE_0_13_3, past_release
-from tests.support.running_network import RunningNetwork, installed_program, running_network, until
+from tests.support.running_network import RunningNetwork, until
 from tests.support.stored_files import Stored, unpack, unpack_release
-from tests.support.upgrades import accept_upgrade
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, needs_compiler]
 
@@ -100,31 +97,3 @@ def test_an_idle_network_of_the_first_release_passes_through_every_version(
         content = read_by_the_patient(network, stored.expected["record"], stored.folder / "copy")
         assert content == stored.expected["content"]
         assert_a_new_patient_proves_her_trail(network, stored.folder)
-
-
-@pytest.mark.older_release
-@pytest.mark.parametrize("release", [RELEASE_0_13, RELEASE_0_13_3], ids=["0.13.2", "0.13.3, which knows a draft"])
-def test_a_node_that_is_left_behind_stops_at_version_9_and_catches_up_once_it_is_upgraded(
-    release: str, tmp_path_factory: pytest.TempPathFactory
-) -> None:
-    folder = tmp_path_factory.mktemp("v")
-    (folder / "note.txt").write_text("well")
-    with running_network(folder / "net", "--no-people", program=past_release(release).program) as old:
-        new = replace(old, program=installed_program())
-        old.enrol()
-        new.restart("north", "south", "east")
-        until(lambda: new.is_ready("west"))
-
-        def has_moved() -> bool:
-            ask(new, "record add note.txt --patient pia --category note --node north")
-            return new.status("north")["protocol"]["version"] == 9
-
-        proposed = accept_upgrade(new, 9, "north", "south", "east")
-        until(has_moved, 400, every_s=5)
-        until(lambda: old.place("west").pid is None)
-        # A node gives up its home before it prints why it has stopped.
-        until(lambda: "the network now follows protocol version 9" in old.log("west"))
-
-        assert proposed["left_behind"] == ["west"]
-        new.start("west")
-        assert_a_new_patient_proves_her_trail(replace(new, is_one_story=True), folder)

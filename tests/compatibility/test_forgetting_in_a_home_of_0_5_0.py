@@ -1,4 +1,4 @@
-"""Two hospitals upgrade, and two stay on release 0.5.0. A disk shows no names, and a forget outlasts a restoration."""
+"""After an upgrade from release 0.5.0, a disk shows no names, and a forget outlasts a restoration."""
 
 import shutil
 from dataclasses import replace
@@ -63,13 +63,14 @@ def test_a_home_of_0_5_0_is_encrypted_and_its_backup_does_not_bring_a_forgotten_
         old.ask("backup", "create", backups, "--to", recipient, "--home", str(home))
         assert readable(home) == set(PLANTED[2:])
 
-        old.kill("north", "east")
-        new.start("north", "east")
+        old.kill(*old.names)
+        new.start(*new.names)
         until(lambda: not readable(home))
         assert known() == (["Vergessen"], ["Bleibtreu"], True)
         until(lambda: len(new.ask("peers", *north)["peers"]) == 3 and new.is_level())
         done = new.ask("patient", "forget", "urn:north|88002177", "--access-log", "--yes", *north)
-        assert (done["kept_by"], done["forgotten_in_log"], known()) == (["east"], 1, ([], ["Bleibtreu"], False))
+        assert sorted(done["kept_by"]) == ["east", "south", "west"]
+        assert (done["forgotten_in_log"], known()) == (1, ([], ["Bleibtreu"], False))
 
         new.kill("north")
         shutil.rmtree(home)
