@@ -53,8 +53,11 @@ class FileSchema:
     page_bytes: int = 4096
     is_journaled: bool = True
 
-    def open(self, path: Path) -> sqlite3.Connection:
+    def open(self, path: Path, *, migrates: bool = True) -> sqlite3.Connection:
         """Open, create or migrate a file. Callers with several threads need a lock of their own.
+
+        Only a file's owner ``migrates`` it: the node under its home's lock, or a command that has made the file. Any
+        other command takes the tables as they are, because an earlier release may be running on them.
 
         Raises:
             FileDamagedError, FileTooNewError: the file is left as it is.
@@ -74,9 +77,9 @@ class FileSchema:
             # Only some builds of SQLite overwrite deleted rows by default.
             for pragma in (f"journal_mode = {self.journal}", "synchronous = FULL", "secure_delete = ON", *self.pragmas):
                 connection.execute(f"PRAGMA {pragma}")
-            if version == 0:
+            if migrates and version == 0:
                 connection.executescript(self.tables)
-            while version < len(self.migrations):
+            while migrates and version < len(self.migrations):
                 version = self._migrate(connection, path)
             if isinstance(connection, RecordedConnection):
                 connection.begin_recording(path, at_open)
@@ -97,9 +100,9 @@ class FileSchema:
             return connection
 
     @contextmanager
-    def transaction(self, path: Path) -> Iterator[sqlite3.Connection]:
+    def transaction(self, path: Path, *, migrates: bool = True) -> Iterator[sqlite3.Connection]:
         """Open a file for one transaction."""
-        with closing(self.open(path)) as connection, connection:
+        with closing(self.open(path, migrates=migrates)) as connection, connection:
             yield connection
 
     @contextmanager

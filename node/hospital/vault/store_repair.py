@@ -87,13 +87,12 @@ def find_slot(database: sqlite3.Connection, tag: bytes) -> list[tuple[int]]:
 
 def discard_damaged_row(paths: StorePaths, slot: int) -> bool:
     """Let a damaged row of a store that is not in use look absent. Return False if that slot has no damaged row."""
-    with translate_store_errors(), closing(StoreFiles(paths, writable=True)) as files:
-        assert files.writer is not None
-        for (encrypted,) in files.writer.execute("SELECT sealed FROM items WHERE slot = ?", (slot,)).fetchall():
+    with translate_store_errors(), closing(StoreFiles(paths, writable=False)) as files:
+        for (encrypted,) in files.reader.execute("SELECT sealed FROM items WHERE slot = ?", (slot,)).fetchall():
             try:
                 decrypt_row(files.keys.key(slot), encrypted)
             except RowDamagedError:
-                with files.writer as database:
+                with SCHEMA.transaction(paths.database, migrates=False) as database:
                     database.execute("INSERT OR IGNORE INTO dead VALUES (?)", (slot,))
                     database.execute("DELETE FROM items WHERE slot = ?", (slot,))
                 return True
