@@ -290,7 +290,9 @@ _CHUNK_BYTES = 1 << 20
 
 @contextmanager
 def writing_fault_file_on_crash(home: Home, data: Path) -> Iterator[None]:
-    """Write a fault file to the home if the kernel kills the process because of an unreadable page.
+    """Write a fault file to the home if a signal kills the process, and log what the previous process has written.
+
+    The kernel sends one for an unreadable page, and systemd's watchdog for a process that hangs.
 
     Raises:
         OSError: this happened to the previous process, and this file still cannot be read.
@@ -299,6 +301,8 @@ def writing_fault_file_on_crash(home: Home, data: Path) -> Iterator[None]:
     if home.ended_by_read_error:
         _read_all(data)
         log.warning("the disk with %s could not be read, which ended the node; now all files are readable", data)
+    elif exists(home.fault_file) and (report := home.fault_file.read_text(errors="replace")):
+        log.error("a signal has ended the node's last run, in this place: %s", " ".join(report.split()))
     with home.fault_file.open("w") as note:
         faulthandler.enable(note, all_threads=False)
         try:

@@ -35,6 +35,20 @@ with writing_fault_file_on_crash(home, home.path / "data"):
         os.truncate(database.path / name, 0)
     list(database.scan(STATE))
 """
+HANGS = """
+import resource, signal, sys
+from pathlib import Path
+from node.settings.home import Home
+from node.runtime.ledger import writing_fault_file_on_crash
+
+def wait_for_ever():
+    signal.raise_signal(signal.SIGABRT)
+
+resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+home = Home(Path(sys.argv[1]))
+with writing_fault_file_on_crash(home, home.path / "data"):
+    wait_for_ever()
+"""
 
 
 @pytest.fixture
@@ -51,6 +65,19 @@ def test_a_node_that_the_kernel_ends_for_an_unreadable_page_names_its_disk(home:
     ending = last_node_failure(home)
     assert ending is not None
     assert (ending.code, str(home.path / "data") in ending.message) == ("disk.failed", True)
+
+
+def test_the_next_start_logs_once_where_a_node_hung_that_the_watchdog_has_ended(home: Home, caplog) -> None:
+    done = subprocess.run([sys.executable, "-c", HANGS, home.path], check=False)
+
+    for _ in range(2):
+        with writing_fault_file_on_crash(home, home.path / "data"):
+            pass
+
+    assert done.returncode == -signal.SIGABRT
+    (line,) = caplog.messages
+    assert "Aborted" in line
+    assert "in wait_for_ever" in line
 
 
 def test_the_next_start_names_the_file_until_it_is_readable_again(home: Home) -> None:
