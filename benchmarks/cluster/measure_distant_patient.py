@@ -1,8 +1,7 @@
-"""How long a patient waits for Home and for her summary with round trips of 100 ms, beside release 0.13.2.
+"""How long a patient waits for Home and for her summary with round trips of 100 ms.
 
 ``python -m benchmarks.cluster.measure_distant_patient BUNDLE`` gives her the chart in a FHIR Bundle that begins with
-its Patient, as Synthea's do. Both networks run at once and take turns, so that other load affects them alike.
-It prints each visit, and then the medians, as JSON.
+its Patient, as Synthea's do. It prints each visit, and then the medians, as JSON.
 """
 
 import json
@@ -16,7 +15,6 @@ from typing import Any
 
 from tests.support.browser import Browser, browsing
 from tests.support.fixtures.pages_when_things_go_wrong_fixtures import sign_in
-from tests.support.past_release import RELEASE_0_13, past_release
 from tests.support.running_network import RunningNetwork, running_network
 
 TURNS = 3
@@ -83,27 +81,21 @@ class DistantPatient:
         return figures
 
 
-def by_turns(patients: dict[str, DistantPatient], visit: Callable[[DistantPatient], Figures], turns: int) -> None:
-    runs: dict[str, list[Figures]] = {release: [] for release in patients}
-    for release, patient in [*patients.items()] * turns:
-        runs[release].append(visit(patient))
-    for release, own in runs.items():
-        medians = {name: statistics.median(run[name] for run in own) for name in own[0]}
-        print(json.dumps({"visit": visit.__name__, "release": release, **medians, "runs": own}), flush=True)
+def report(visit: Callable[[], Figures], times: int) -> None:
+    runs = [visit() for _ in range(times)]
+    medians = {name: statistics.median(run[name] for run in runs) for name in runs[0]}
+    print(json.dumps({"visit": visit.__name__, **medians, "runs": runs}), flush=True)
 
 
 def main() -> None:
     chart = json.loads(Path(sys.argv[1]).read_bytes())
     with TemporaryDirectory(prefix="ct-") as folder, ExitStack() as stack:
-        patients = {}
-        for release, program in {"0.13.2": past_release(RELEASE_0_13).program, "now": None}.items():
-            network = stack.enter_context(running_network(Path(folder) / release, program=program))
-            patients[release] = DistantPatient(network, stack.enter_context(browsing()), chart)
-        by_turns(patients, DistantPatient.first_home, 1)
-        by_turns(patients, DistantPatient.home, TURNS)
-        for patient in patients.values():
-            patient.summary()  # Loads its files.
-        by_turns(patients, DistantPatient.summary, TURNS)
+        network = stack.enter_context(running_network(Path(folder) / "net"))
+        patient = DistantPatient(network, stack.enter_context(browsing()), chart)
+        report(patient.first_home, 1)
+        report(patient.home, TURNS)
+        patient.summary()  # Loads its files.
+        report(patient.summary, TURNS)
 
 
 if __name__ == "__main__":

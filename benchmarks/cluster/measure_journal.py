@@ -1,6 +1,6 @@
-"""What the journal adds to a write and a read, beside release 0.13.2, and a feed's rate with a distant share.
+"""How long a write and a read wait with a journal, and a feed's rate with a distant share.
 
-Both networks run at once and take turns, so that other load affects them alike. Home and backups share one disk.
+Home and backups share one disk.
 """
 
 import json
@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.mixed_load import LoadedHospital
-from tests.support.past_release import RELEASE_0_13, naming_the_protocol, past_release
 from tests.support.running_network import running_network
 
 TURNS = 60
@@ -40,20 +39,16 @@ def hospital_in(stack: ExitStack, folder: Path, **options: Any) -> LoadedHospita
     return LoadedHospital(network, folder / "backups")
 
 
-@naming_the_protocol()
-def compare(folder: Path) -> dict[str, dict[str, float]]:
+def median_waits(folder: Path) -> dict[str, float]:
     with ExitStack() as stack:
-        hospitals = {
-            "0.13.2": hospital_in(stack, folder / "old", program=past_release(RELEASE_0_13).program),
-            "now": hospital_in(stack, folder / "new"),
-        }
+        north = hospital_in(stack, folder / "near")
         medians = {}
         for kind in ("HL7 results", "FHIR writes", "reads"):
-            waits: dict[str, list[float]] = {name: [] for name in hospitals}
-            for name, north in [*hospitals.items()] * TURNS:
-                waits[name].append(wait_ms(north.writers()[kind], next(north.numbers)))
+            waits = []
+            for _ in range(TURNS):
+                waits.append(wait_ms(north.writers()[kind], next(north.numbers)))
                 time.sleep(0.15)  # For the conversion.
-            medians[kind] = {name: round(statistics.median(each), 1) for name, each in waits.items()}
+            medians[kind] = round(statistics.median(waits), 1)
         return medians
 
 
@@ -69,7 +64,7 @@ def feed_rate(folder: Path) -> dict[str, float]:
 def main() -> None:
     with tempfile.TemporaryDirectory(prefix="caretrace-") as folder:
         print(json.dumps({"distant_feed": feed_rate(Path(folder))}), flush=True)
-        print(json.dumps({"median_ms": compare(Path(folder))}))
+        print(json.dumps({"median_ms": median_waits(Path(folder))}))
 
 
 if __name__ == "__main__":
