@@ -119,6 +119,11 @@ _OTHER_MEMBER = {
     "choose-hospital": "in place of",
     "follow": "may continue at",
 }
+_ACTS_OF_HOLDERS = {
+    *("pack", "unpack", "ship", "receive-shipment", "split-shipment", "send-back"),
+    *("dispense", "take-back", "undo", "decommission"),
+}
+_ACTS_OF_HOLDERS_OR_MEMBERS = {"scan", "quarantine"}
 # A spreadsheet would run a cell that begins like this as a formula.
 _FORMULA = ("=", "+", "-", "@", "\uff1d", "\uff0b", "\uff0d", "\uff20")
 _NUMBER = re.compile(r"[0-9][0-9.,:/eE+-]*")
@@ -126,7 +131,7 @@ _COLUMNS: dict[str, Callable[[TrailStyle, AnnotatedTrailEntry], object]] = {
     "WHAT": lambda _, line: format_action_or_status(line.finding or ""),
     "TIME": lambda style, line: format_time_cell(line.time, style.zone),
     "ACTOR": lambda style, line: format_entry_actor(style.wallet, line),
-    "MEMBER": lambda _, line: line.hospital or line.member,
+    "MEMBER": lambda _, line: _member_of_actor(line),
     "ACTION": lambda _, line: format_action_or_status(line.action),
     "PATIENT": lambda style, line: line.patient and style.wallet.shown(line.patient),
     "RECORD": lambda _, line: short_id(line.record),
@@ -239,6 +244,15 @@ def format_brief_table(
     return format_table([f"TIME ({format_zone_for_heading(style.zone)})", "WHO", "WHAT", "TX"], rows, empty)
 
 
+def _member_of_actor(entry: AnnotatedTrailEntry) -> str:
+    """A key that holds goods has no known member. The entry's ``member`` has only paid for the transaction."""
+    member = entry.hospital or entry.member
+    if entry.action in _ACTS_OF_HOLDERS_OR_MEMBERS:
+        return f"via {member}"
+    # Records are taken back too.
+    return "" if entry.action in _ACTS_OF_HOLDERS and not entry.record else member
+
+
 def _brief_times(cells: Sequence[str], zone: Zone) -> list[str]:
     """Shorten a column of times to minutes. If all are of this year, leave it out."""
     if not all(cell.startswith(f"{datetime.now(zone).year}-") for cell in cells):
@@ -251,7 +265,7 @@ def _brief_row(style: TrailStyle, act: Sequence[AnnotatedTrailEntry], columns: S
     entry = act[0]
     who = [format_entry_actor(style.wallet, entry)] if "ACTOR" in columns else []
     if "MEMBER" in columns and entry.actor != entry.patient:
-        who.append(entry.hospital or entry.member)
+        who += filter(None, [_member_of_actor(entry)])
     action = name_export(msgspec.to_builtins(entry)).get("action", entry.action)
     what = describe_act(ActNames(style.wallet, style.rules), act, action)
     if remark := _remark(style, entry, action):

@@ -281,6 +281,8 @@ class LotStatus(Struct, kw_only=True):
     """Only single packs are recalled. ``here`` then lists only the patients and wards that got one of them."""
     packs_level: Omittable[int] = UNSET
     """The most serious class of the ledger's recalls of single packs, if this node knows it."""
+    reports_go_to: Omittable[list[str]] = UNSET
+    """The members that are told the ``holders`` of a lot that is recalled on the ledger."""
 
 
 class QuarantinedPacks(Struct, kw_only=True):

@@ -191,6 +191,8 @@ def show_lot(session: Session, gtin: str, lot: str) -> CommandResult:
     """
     found, fields = call_operation(session, operations.LOT, operations.OneLot(gtin, lot))
     note = _ONLY_REPORTED if found.holders else ""
+    if found.reports_go_to and not found.holders:
+        note = f"No holder has reported here. Members report their packs to {', '.join(found.reports_go_to)}."
     return CommandResult(fields, format_fields(fields.items()), note).with_summary(lambda: _lot_summary(session, found))
 
 

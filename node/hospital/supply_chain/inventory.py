@@ -36,7 +36,7 @@ from node.hospital.supply_chain.implants import ImplantRegistry
 from node.hospital.supply_chain.local_recalls import count_recalled
 from node.hospital.supply_chain.recall_finder import RecallFinder
 from node.hospital.supply_chain.recall_rules import LotRecall
-from node.hospital.supply_chain.recalls import RecallReportWorker
+from node.hospital.supply_chain.recalls import RecallReportWorker, report_receivers
 from node.hospital.supply_chain.recipient_store import GivenItem
 from node.hospital.supply_chain.recipients import RecipientRegister, current
 from node.hospital.supply_chain.sales import stored_events
@@ -206,6 +206,10 @@ class InventoryQueries:
             spread = self.of_lot(name)
             shown.holders = spread.holders
             shown.here = spread.here
+            if recall and (recall.ledger_level or recall.has_recalled_packs):
+                entry = LOTS.get(self._ledger.state, name)
+                assert entry is not None, "the ledger has recalled it"
+                shown.reports_go_to = report_receivers(self._ledger.state, entry)
             shown.given_unusable = self.given_unusable(name) or msgspec.UNSET
         elif unverified or local:
             shown = answers.LotStatus(

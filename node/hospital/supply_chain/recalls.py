@@ -26,6 +26,7 @@ import trio
 
 from caretrace.protocol.block import Event
 from caretrace.protocol.codec import encode
+from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.product import (
     LotRecalled,
     ShipmentAnswered,
@@ -41,6 +42,7 @@ from caretrace.protocol.product_state import (
     LOTS,
     REGULATORS,
     SERIES,
+    LotEntry,
     Runs,
     SeriesEntry,
     joined,
@@ -81,6 +83,13 @@ def _recall_candidates(recipients: RecipientRegister, ledger: Ledger) -> Iterato
 
 
 # --- Reports ----------------------------------------------------------------------------------------------------------
+
+
+def report_receivers(state: StateReader, lot: LotEntry) -> list[str]:
+    """Return who learns the stocks of a recalled lot: the regulators, and its maker unless one of them recalled it."""
+    regulators = REGULATORS.get(state)
+    is_overseen = lot.recaller is not None and latest_successor_or_self(lot.recaller, state) in regulators
+    return sorted(regulators if is_overseen else {latest_successor_or_self(lot.member, state), *regulators})
 
 
 class RecallReportWorker(Worker[bytes | Event]):
@@ -187,7 +196,6 @@ class RecallReportWorker(Worker[bytes | Event]):
     def _report(self, lot: bytes, series: Iterable[bytes], *, again: bool = False) -> Iterator[bytes]:
         """Report how many recalled packs of a lot this member has, if that has changed.
 
-        Only the regulators learn it, and the lot's maker unless a regulator has recalled the whole lot.
         ``series`` are those that may have changed since the last report. With ``again``, repeat an unchanged report.
         """
         entry = LOTS.get(self._context.state, lot)
@@ -201,10 +209,7 @@ class RecallReportWorker(Worker[bytes | Event]):
         if shares:
             words = "lot %s of %s is recalled: this member has %d of the recalled packs, and has dispensed %d"
             log.warning(words, entry.lot, entry.gtin, held, dispensed)
-        state = self._context.state
-        regulators = REGULATORS.get(state)
-        is_overseen = entry.recaller is not None and latest_successor_or_self(entry.recaller, state) in regulators
-        members = sorted(regulators if is_overseen else {latest_successor_or_self(entry.member, state), *regulators})
+        members = report_receivers(self._context.state, entry)
         not_after_s = self._context.ledger.head.header.time_ms // 1000 + REPORT_LIFETIME_S
         self._stock_store.recalls.renew_report(
             lot, encode(RecallStockReport(lot, shares)), members, REPORT_SERVICE.name, not_after_s

@@ -1,13 +1,16 @@
 """Submits transactions about goods without revealing who holds them (docs/dev/decisions/records.md).
 
-The keys that hold the goods sign the transaction. Every transaction also names a payer, and this must not be the
-holder. So the node asks another member, picked at random, to sign as payer and to submit the transaction. Only this
-member learns who the holder is.
+The keys that hold the goods sign the transaction. Every transaction also names a payer, which all members see, and
+which therefore must say nothing about the holder. So each key has a secret ranking of all members, this one included,
+and the first pays for all its transactions. If that is another member, it signs as payer and submits the transaction.
+Only the payer learns who has the key.
+
+Attack: a rival lists the payers of one key. If they were drawn anew among the others, the missing one would hold it.
 """
 
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from secrets import SystemRandom
+from itertools import takewhile
 from typing import Annotated, NamedTuple
 
 import msgspec
@@ -127,7 +130,7 @@ class TransactionSubmitter:
         Raises:
             SupplyChainError: this node rejects it, or the member ``paid_by`` has to pay and does not.
         """
-        for payer in self._payers() if paid_by is None else [paid_by]:
+        for payer in self._payers(keys[0]) if paid_by is None else [paid_by]:
             unpaid = self._unpaid(method, arguments, keys, payer)
             signature = await self._paid_by(payer, unpaid)
             if signature is not None:
@@ -139,11 +142,11 @@ class TransactionSubmitter:
         assert paid_by is not None, "the last payer is this member, which always signs"
         raise SupplyChainError("receiver.unreachable", f"the node of {paid_by} did not approve the shipment", "to")
 
-    def _payers(self) -> list[str]:
+    def _payers(self, key: bytes) -> list[str]:
         own = self._context.member
-        others = [name for name in MEMBER_NAMES.get(self._context.state) if name != own]
+        ranking = self._stock_store.keys.rank_payers(key, MEMBER_NAMES.get(self._context.state))
         # If no other member signs, this one pays itself, so that the operation does not depend on them.
-        return [*SystemRandom().sample(others, min(PAYERS_ASKED_MAX, len(others))), own]
+        return [*takewhile(lambda name: name != own, ranking[:PAYERS_ASKED_MAX]), own]
 
     def _unpaid(self, method: str, arguments: Value, keys: Sequence[bytes], payer: str) -> PayerSignatureRequest:
         member = MEMBERS.get(self._context.state, payer)

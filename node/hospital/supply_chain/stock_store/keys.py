@@ -71,6 +71,10 @@ class HolderKeyStore:
     def _seeds_for(self, series: bytes) -> list[bytes]:
         return self._derive(b"caretrace/series-key", series)
 
+    def rank_payers(self, key: bytes, members: Iterable[str]) -> list[str]:
+        """Order members for a key, in a way that nobody else can predict. A new member moves no other one."""
+        return sorted(members, key=lambda name: self._derive(b"caretrace/payer", key + name.encode())[0])
+
     def _derive(self, purpose: bytes, name: bytes) -> list[bytes]:
         subject = purpose + self._custodian.chain_id + name
         return [hmac.digest(secret, subject, "sha256") for secret in self._custodian.encryption_secrets]

@@ -208,7 +208,7 @@ def test_nothing_cannot_be_packed_or_shipped(traders: Traders) -> None:
     assert traders.run(story) == ["product.nothing"] * 2
 
 
-def test_whoever_pays_for_a_holders_call_is_somebody_else(traders: Traders) -> None:
+def test_one_member_pays_for_all_acts_of_a_key(traders: Traders) -> None:
     north = traders.houses["north"]
 
     async def story() -> set[str]:
@@ -216,10 +216,23 @@ def test_whoever_pays_for_a_holders_call_is_somebody_else(traders: Traders) -> N
         done = [await traders.settled(north.shipping.pack(packs([serial]), [], SSCC)) for serial in SERIALS[:12]]
         return {traders.payer(each) for each in done}
 
+    assert len(traders.run(story)) == 1
+
+
+def test_the_holder_pays_as_often_as_any_other_member(traders: Traders) -> None:
+    north = traders.houses["north"]
+
+    async def story() -> list[str]:
+        done = []
+        for serial in map(str, range(80)):
+            await traders.commission([serial])  # Each series has its own key.
+            done.append(await traders.settled(north.shipping.pack(packs([serial]), [], SSCC)))
+        return [*map(traders.payer, done)]
+
     payers = traders.run(story)
 
-    assert "north" not in payers
-    assert len(payers) > 1
+    # By chance, a count is outside of these bounds in fewer than one of a million runs.
+    assert all(2 <= payers.count(name) <= 42 for name in traders.houses)
 
 
 def test_a_second_dispensing_is_told_which_was_the_first(traders: Traders) -> None:
