@@ -41,16 +41,12 @@ from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, Vau
 from node.hospital.vault.table_rules import Components, Drop, ForgottenPatient, Keep, Key
 from node.hospital.vault.tables import Table, erase_in_all_tables
 from node.hospital.vault.tombstones import TombstoneFile, tombstone_id
-from node.ledger.contracts.protocol import version_in_force
 from storage.journal import waiting_at_end
 
 NOTES_WAIT_S = 3.0
 """How long a request works on the search log. The rest is done in the background."""
 ROUTINE_BYTES_MAX = MEMBER_BYTES_MAX * 3 // 4
 """Above this, matches and registrations get no tombstone, so that the other members have space for erasures."""
-EARLIER_ROUTINE_BYTES_MAX = 48 << 20
-LARGE_QUOTA_VERSION = 6
-"""The limit before this protocol version: a member may still run release 0.7.0, which keeps only 64 MiB."""
 _FEW_TOMBSTONES = 20
 """If more are missing, the file may be lost. The members are asked first, because duplicates would fill the quota."""
 _NUMBERS_MAX = 5
@@ -252,7 +248,6 @@ class PatientErasureService(Worker[str]):
         self._removing = trio.Lock()
         self._unannounced: list[bytes] = []
         self._warned_on_day: dict[str, int] = {}
-        self._has_large_quota = False
         self.replayed = trio.Event()
         self.on_replay: Callable[[], None] = lambda: None
         data.names.are_withheld = is_restored
@@ -345,13 +340,9 @@ class PatientErasureService(Worker[str]):
             return [each.time_ms for each in await in_thread(self._replay.history, [Tombstone("behind", 0, b"", ())])]
 
     async def _store_and_announce(self, tombstone: Tombstone) -> None:
-        self._update_quota()
         made = await in_thread(self._store, [tombstone])
         self._unannounced += made
         self.enqueue(_CHANGES)
-
-    def _update_quota(self) -> None:
-        self._has_large_quota = version_in_force(self._context.state) >= LARGE_QUOTA_VERSION
 
     def _store_and_apply(self, tombstones: Sequence[Tombstone]) -> list[bytes]:
         if made := self._store(tombstones):
@@ -369,7 +360,7 @@ class PatientErasureService(Worker[str]):
         size_bytes = self._tombstone_file.size_bytes(self._context.member)
         for encrypted in map(self._cipher.encrypt, routine):
             size_bytes += len(encrypted)
-            if size_bytes > (ROUTINE_BYTES_MAX if self._has_large_quota else EARLIER_ROUTINE_BYTES_MAX):
+            if size_bytes > ROUTINE_BYTES_MAX:
                 self._warn_daily(
                     "the space for tombstones of matches and registrations is full: "
                     "a restore loses those made after its backup, so make backups more often"
@@ -418,7 +409,6 @@ class PatientErasureService(Worker[str]):
     @override
     async def work(self, keys: Sequence[str]) -> Iterable[str]:
         """Carry out the tombstones that are not done, and then make the missing ones."""
-        self._update_quota()
         has_asked_all = self.exchange.has_asked_all
         is_replayed = _REPLAY not in keys or await self._replay_unfinished(sweeps=_SWEEP in keys)
         if _REPLAY in keys:
