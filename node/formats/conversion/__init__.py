@@ -8,6 +8,7 @@ mappers return. ``transfer`` brings that from the process that converts a large 
   allergies that have no entry.
 * HL7 v2: begin with ``hl7_messages``. ``hl7_results`` maps results, ``hl7_prescriptions`` and ``hl7_supply`` orders,
   and ``hl7_values`` fields. ``hl7_unread`` and ``hl7_unconverted`` keep the text that has no place in FHIR.
+  ``wards`` decides which records of a stay get a ward's label.
 * Both: ``datatypes``, ``excerpts``, ``placeholders``, ``sensitive_allergies``, ``stays`` and ``dispositions``.
 * What a later message does to earlier facts: ``addenda``, ``cancellations``, ``changed_results``, ``retractions`` and
   ``ward_orders``.

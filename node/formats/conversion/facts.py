@@ -5,12 +5,16 @@ and may become a *derived* record. A *gap* tells readers that the original may h
 sensitive subject: a label such as ``HIV``, or a category that needs its own consent.
 """
 
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Any, Literal, NamedTuple
 
+from msgspec import Struct
+
+from caretrace.protocol.dates import parse_iso_time
 from node.formats.hl7v2.visit_events import VisitEvent
 
 Json = dict[str, Any]
@@ -232,6 +236,43 @@ EMBEDDED_CDA = ConversionGap(ANY_TYPE, "a C-CDA inside a message stays text; imp
 """Readers get this gap from the message's letter, so it ends when that is replaced. Stored: do not reword it."""
 
 
+_FHIR_TIME = re.compile(r"[0-9]{4}(?:-[0-9]{2}){0,2}(?:\Z|T[0-9]{2}:)")
+
+
+class When(NamedTuple):
+    """A time as FHIR writes it, and as the sender's clock counts it. Either may be unknown."""
+
+    time: str = ""
+    sent_s: int = 0
+
+    def is_before(self, other: When) -> bool:
+        """Tell whether it is certainly earlier. Without two clock times, that takes another day."""
+        if not (_FHIR_TIME.match(self.time) and _FHIR_TIME.match(other.time)):
+            return False
+        if "T" in self.time and "T" in other.time:
+            return parse_iso_time(self.time).timestamp() < parse_iso_time(other.time).timestamp()
+        known = min(len(self.time), len(other.time), len("2026-12-31"))
+        return self.time[:known] < other.time[:known]
+
+    def was_sent_before(self, other: When) -> bool:
+        """Tell whether it is certainly earlier by the senders' clocks, which need no zone."""
+        return 0 < self.sent_s < other.sent_s
+
+
+class WardReport(Struct, frozen=True, array_like=True):
+    """Where an ADT message says that the patient is (``wards``). Stored: only append fields.
+
+    Attributes:
+        places: the topics of each field of PV1 that it states.
+        is_move: its event has brought her there: an admission, a change of class, or a transfer.
+    """
+
+    places: dict[int, tuple[str, ...]]
+    when: When
+    is_move: bool
+    is_transfer: bool
+
+
 class UnconvertibleError(Exception):
     """An entry cannot be converted without a guess."""
 
@@ -240,7 +281,8 @@ class UnconvertibleError(Exception):
 class Conversion:
     """The facts and gaps of one original. ``issued_s`` and ``sent_s`` only compare with times of the same sender.
 
-    ``topics`` are those of its type or service, and cover all its facts.
+    ``topics`` are those of a document's type, which cover all its facts, or of a message's ward (``wards``).
+    Only ADT has a ``ward``.
     An excerpt has the content of ``copied_gaps``. Only a C-CDA has ``document_id`` and ``replaced_ids``.
     ``is_superseded`` is the status of the DocumentReference around it.
     ``unknown_document_type`` is the code of a letter's type, if no table has it and no text explains it.
@@ -268,6 +310,7 @@ class Conversion:
     lists: list[StatedList] = field(default_factory=list)
     unknown_document_type: str | None = None
     topics: frozenset[str] = frozenset()
+    ward: WardReport | None = None
 
     def order_events(self) -> list[OrderEvent]:
         """Return the events of its prescriptions, and its status changes."""

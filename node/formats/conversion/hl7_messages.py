@@ -24,7 +24,7 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 
-from node.formats.analysis.classification import coded_categories, find_context_topics
+from node.formats.analysis.classification import coded_categories
 from node.formats.analysis.identity_keys import new_content_hasher
 from node.formats.conversion.datatypes import (
     build_coding,
@@ -74,6 +74,7 @@ from node.formats.conversion.stays import (
     read_visit_authority,
     refer_to_stay,
 )
+from node.formats.conversion.wards import read_ward_report, read_ward_topics
 from node.formats.document_types import build_standard_coding, find_hl7_document_type, is_known_document_type
 from node.formats.hl7v2.parser import Hl7Message
 
@@ -110,7 +111,7 @@ def convert_hl7_message(message: Hl7Message, settings: ConversionSettings) -> Co
         if any(each.name in (*_SEGMENT_MAPPERS, *_UNMAPPED, "ORC", "TXA") for each in segments):
             found.add_gap("the message is about several patients", ANY_TYPE)
         return found
-    found.topics = _find_service_topics(find_segment(segments, "PV1"))
+    found.topics = frozenset[str]().union(*read_ward_topics(find_segment(segments, "PV1")).values())
     found.visit = find_segment(segments, "PV1").value(19)
     found.visit_authority = read_visit_authority(find_segment(segments, "PV1"))
     _map_segments(segments, found)
@@ -124,6 +125,7 @@ def convert_hl7_message(message: Hl7Message, settings: ConversionSettings) -> Co
     else:
         _report_unmapped(segments, found)
     if header.code(9) == "ADT":
+        found.ward = read_ward_report(segments)
         _map_admission(segments, found)
     copy_unconverted_segments(segments, found)
     types = sorted({each.type for each in found.facts}) or [ANY_TYPE]
@@ -140,12 +142,6 @@ def convert_hl7_message(message: Hl7Message, settings: ConversionSettings) -> Co
         fact.inherits_labels = True
         fact.topics |= topics
     return found
-
-
-def _find_service_topics(visit: Hl7Segment) -> frozenset[str]:
-    """Return the topics of the ward, the admission type, the hospital service, the patient type and the facility."""
-    topics = find_context_topics(map(visit.text, (3, 4, 10, 18, 39)))
-    return topics | {"PSY"} if visit.code(10) == "PSY" else topics
 
 
 def _map_segments(segments: Sequence[Hl7Segment], found: Conversion) -> None:

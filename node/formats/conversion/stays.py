@@ -55,18 +55,19 @@ def _read_class(visit: Hl7Segment) -> str:
     )
 
 
-def _read_event(segments: Sequence[Hl7Segment]) -> str:
+def read_event(segments: Sequence[Hl7Segment]) -> str:
+    """Return the trigger event of an ADT message, such as ``A01``."""
     return segments[0].value(9, 2).upper() or find_segment(segments, "EVN").code(1)
 
 
 def cancels_discharge(segments: Sequence[Hl7Segment]) -> bool:
     """Tell whether an ADT message reopens its stay."""
-    return _read_event(segments) == CANCELLED_DISCHARGE
+    return read_event(segments) == CANCELLED_DISCHARGE
 
 
 def may_not_have_begun(segments: Sequence[Hl7Segment]) -> bool:
     """Tell whether a message plans or cancels an admission, so that its procedures may never have happened."""
-    event = _read_event(segments)
+    event = read_event(segments)
     is_cancelled = CANCELLATIONS.get(event) in (VisitEvent.CANCELLED, VisitEvent.PLAN_CANCELLED)
     return is_cancelled or event in PLANS or find_segment(segments, "PV1").code(2) == "P"
 
@@ -74,7 +75,7 @@ def may_not_have_begun(segments: Sequence[Hl7Segment]) -> bool:
 def map_hl7_stay(segments: Sequence[Hl7Segment]) -> ClinicalFact | None:
     """Return the stay of an ADT message; None if it says nothing about one."""
     header = find_segment(segments, "EVN")
-    event = _read_event(segments)
+    event = read_event(segments)
     visit = find_segment(segments, "PV1")
     if event not in _EVENTS or not visit.name or visit.code(2) == "N":
         return None

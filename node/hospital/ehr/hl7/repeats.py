@@ -47,7 +47,7 @@ class AdtStatements(NamedTuple):
 
 
 def statements_in(message: bytes, conversion: Conversion, mrn: str, visit: str) -> AdtStatements:
-    """Take the clinical segments as they are. Of PV1 and PV2, take only what is converted: a new bed is no news."""
+    """Take the clinical segments as they are. Of PV1 and PV2, take only what is converted, and the ward's topics."""
     segments = clinical_segments(message)
     from_visit = dict[str, list[bytes]]()
     for fact in conversion.facts:
@@ -56,6 +56,8 @@ def statements_in(message: bytes, conversion: Conversion, mrn: str, visit: str) 
         if fact.visit_event:
             # An admission restores a cancelled visit, although an update has said the same of its stay.
             from_visit["event"] = [fact.visit_event.encode()]
+    for place, topics in conversion.ward.places.items() if conversion.ward else ():
+        from_visit[f"PV1-{place}"] = [topic.encode() for topic in topics]
     contents = {
         repr((conversion.sender, kind, "" if kind == "AllergyIntolerance" else visit)): repr((mrn, said))
         for kind, said in (from_visit | segments).items()

@@ -34,13 +34,17 @@ class OriginalTopics:
         """Tell whether the whole original is sensitive. Its lists must then leave no trace in other records."""
         return bool(self.stated or conversion.topics.difference(self.denied))
 
-    def metadata_for(self, patient: bytes, conversion: Conversion, fact: ClinicalFact) -> RecordMetadata:
+    def metadata_for(
+        self, patient: bytes, conversion: Conversion, fact: ClinicalFact, ward_labels: frozenset[str]
+    ) -> RecordMetadata:
         """Return what a fact's context says about it. No reader may miss an allergy because of a guess."""
         guessed = set[str]()
+        is_medicine = fact.type.startswith("Medication")
         inherited = frozenset() if fact.is_unlabelled else self.stated & self.labels
         # An allergy gets only the stated labels. Other facts also get the topics that are guessed for their context.
         if not fact.is_about_allergy or fact.inherits_labels:
-            guessed = {*conversion.topics, *fact.topics}.difference(self.denied)
+            of_document = () if conversion.format == "hl7v2" else conversion.topics
+            guessed = {*of_document, *fact.topics, *(() if is_medicine else ward_labels)}.difference(self.denied)
             inherited = self.stated
             # It may reveal any topic of its original, or has a code without a name, whose topic cannot be judged.
             if fact.needs_all_labels:
@@ -54,6 +58,7 @@ class OriginalTopics:
             guessed=tuple(sorted(guessed - inherited - (categories - {GENETICS}))),
             not_about=self.denied,
             role=ConversionRoleFlags.DERIVED,
+            ward_labels=tuple(sorted(ward_labels)) if is_medicine else (),
         )
 
 

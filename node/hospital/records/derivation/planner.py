@@ -40,6 +40,7 @@ from node.hospital.records.derivation.planning.twin_corrections import (
     with_stand_ins,
 )
 from node.hospital.records.derivation.planning.visits import enter_visits, mark_dependents
+from node.hospital.records.derivation.planning.wards import enter_wards
 from node.hospital.records.derivation.planning.workspace import PlanningWorkspace
 from node.hospital.records.ingest.request import EHR_SYSTEM
 from node.hospital.records.store.derivation_rules import resolve_fact_statements
@@ -69,6 +70,7 @@ def plan_conversion(workspace: PlanningWorkspace) -> ConversionPlan | None:
     scope = workspace.scope_of(system)
     conversions = replay_retractions(conversions, row.retractions, scope)
     conversions = enter_visits(workspace, conversions)
+    enter_wards(workspace, conversions)
     conversions = enter_lab_orders(workspace, conversions, scope)
     enter_orders(workspace, conversions, scope)
     named = _name_all_facts(workspace, conversions, content, scope)

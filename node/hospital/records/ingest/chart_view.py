@@ -10,18 +10,27 @@
 """
 
 from collections.abc import Callable, Iterable
-from functools import cached_property, lru_cache
+from functools import cached_property, lru_cache, partial
 
 from caretrace.protocol.codes import HIDDEN_LABEL
 from caretrace.protocol.ids import IdKind
 from node.formats.analysis.contents import starts_like_hl7v2
 from node.formats.analysis.identity_keys import DeduplicationKeys, format_identifier_queries, to_relative_reference
 from node.formats.analysis.sensitive_topics import GENETICS
+from node.formats.conversion.facts import When
+from node.formats.conversion.wards import WardTimes
+from node.formats.fhir.extensions import DERIVED_SYSTEM
 from node.formats.hl7v2.digest import message_name
 from node.hospital.records.ingest.classification import RecordLabels, RuledOutLabelStore
 from node.hospital.records.ingest.fact_store import DeduplicationFactStore
 from node.hospital.records.labels.tags import decode_label_tags, has_unreadable_labels
-from node.hospital.records.store.held_records import explicitly_denied_record_ids, find_label_key
+from node.hospital.records.store.derivation_table import DerivationTable, read_row_unless_damaged
+from node.hospital.records.store.doubts import WARD, DoubtStore
+from node.hospital.records.store.held_records import (
+    explicitly_denied_record_ids,
+    find_label_key,
+    read_record_categories_and_dates,
+)
 from node.hospital.records.store.identity_index import DeduplicationIndex, Key, VersionDeduplicationFacts
 from node.hospital.records.store.record_identity import (
     VersionedRecord,
@@ -33,6 +42,7 @@ from node.hospital.records.store.record_identity import (
     once_shared,
     replaces_document,
 )
+from node.hospital.records.store.ward_times import name_ward_history, ward_times_of
 from node.ledger.contracts.entries import RECORDS, RecordEntry
 from node.ledger.contracts.record_state import load_record_classification, load_versions
 
@@ -60,6 +70,7 @@ class IngestRecordLookup:
         self._state = fact_store.ledger.state
         self._planned = DeduplicationIndex()
         self._documents: dict[str, VersionedRecord | None] = {}
+        self._ward_times = dict[str, WardTimes]()
         self._labels_by_tags: dict[tuple[bytes, ...], set[str]] = {(): set()}
 
     def document(self, record: str) -> VersionedRecord | None:
@@ -236,6 +247,33 @@ class IngestRecordLookup:
         """Return the records of an encounter, or the prescriptions of a medicine."""
         return self._related(record, "", "follows")
 
+    def ward_times(self, stay: str) -> WardTimes:
+        """Return the stints of a stay that was converted from ADT messages. Any other record has none."""
+        if stay not in self._ward_times:
+            document = self.document(stay)
+            find = partial(read_row_unless_damaged, DerivationTable(self._fact_store.data_keys).find_history)
+            names = document.names if document and self.type(stay) == "Encounter" and _is_derived(document) else ()
+            histories = filter(None, (find(name_ward_history(self.patient, name)) for name in names))
+            self._ward_times[stay] = ward_times_of(each for history in histories for each in history.statements)
+        return self._ward_times[stay]
+
+    def spared(self, stay: str, record: str) -> frozenset[str]:
+        """Return the labels of a stay's wards that do not go down to one of its records.
+
+        A record gets them with its conversion or its ingest. Only a FHIR record may have come before the ward's report.
+        """
+        times = self.ward_times(stay)
+        document = self.document(record) if times.labels else None
+        entry = next((RECORDS.get(self._state, each) for each in self.ids(record)[-1:]), None) if document else None
+        if not (document and entry) or _is_derived(document) or self.type(record) == "AllergyIntolerance":
+            return times.labels
+        if WARD in DoubtStore(self._state, self._fact_store.data_keys).of_record(self.ids(record)[-1]):
+            return times.labels
+        location = self._fact_store.data_keys.decrypt_pointer(entry.pointer, entry.commitment)
+        first, last = read_record_categories_and_dates(entry, location).days
+        day = f"{first // 10_000:04}-{first // 100 % 100:02}-{first % 100:02}" if first == last else ""
+        return times.labels - times.labels_for(self.type(record), When(day))
+
     def successors(self, record: str) -> list[str]:
         """Return the DocumentReferences that replace one. An erasure must not bring back what was corrected."""
         document = self.document(record)
@@ -323,6 +361,10 @@ class IngestRecordLookup:
     @cached_property
     def _label_key(self) -> bytes | None:
         return find_label_key(self._fact_store.data_keys, self.patient)
+
+
+def _is_derived(document: VersionedRecord) -> bool:
+    return document.versions[0].address.system == DERIVED_SYSTEM
 
 
 def _name_keys(facts: DeduplicationKeys) -> list[Key]:

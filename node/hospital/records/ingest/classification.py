@@ -117,7 +117,8 @@ def with_doubts(
 # --- Labels of records that belong together ---------------------------------------------------------------------------
 # The labels of a whole go down to all its parts. The labels of a part go up, because a report repeats its results. They
 # do not go down again: one HIV test excludes the report, but not the potassium in it. An encounter and a medicine only
-# pass their labels down. The category ``genetics`` counts as a label.
+# pass their labels down, and a ward's label only reaches the records of the time on that ward.
+# The category ``genetics`` counts as a label.
 
 
 class RecordLabels(NamedTuple):
@@ -150,6 +151,9 @@ class RecordRelations(Protocol):
 
     def follows(self, record: str) -> Iterable[str]:
         """Return the encounter and the medicine of a record."""
+
+    def spared(self, stay: str, record: str) -> frozenset[str]:
+        """Return the labels of a stay's wards that do not go down to one of its records."""
 
     def successors(self, record: str) -> Iterable[str]:
         """Return the documents that replace one."""
@@ -199,6 +203,7 @@ class _LabelPropagation:
         """Give a part the labels that its whole has by itself."""
         own = self._topics(whole)
         if given := own.all - own.lifted - NOT_STRICT:
+            given -= self._relations.spared(whole, part)
             # ``genetics`` goes down only from a result or a report, or to an attached file.
             is_genetic = self._relations.type(whole) in RESULTS or self._relations.type(part) == "Binary"
             self._give(part, given if is_genetic else given - {GENETICS}, goes_up=False)

@@ -112,6 +112,7 @@ class RecordMetadata:
         fingerprint: what shows that it is sent again, should it be lost.
         role: whether it is to be converted, or was derived by a conversion.
         doubts: the causes in its content (``store.doubts``).
+        ward_labels: those of the ward on which a medicine was ordered. Ingest makes labels or a doubt of them.
     """
 
     patient: bytes
@@ -129,6 +130,7 @@ class RecordMetadata:
     role: ConversionRoleFlags = ConversionRoleFlags.NONE
     file_name: FileName = UNNAMED
     doubts: tuple[str, ...] = ()
+    ward_labels: tuple[str, ...] = ()
 
     @property
     def year(self) -> int:

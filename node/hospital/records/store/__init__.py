@@ -9,5 +9,6 @@ Pure rules: ``record_identity`` decides whether a resource repeats or corrects a
 statement about a fact is current. ``shared_records`` finds what stays of a replaced document.
 
 ``id_checks`` and ``lost_exclusions`` deal with lost records. ``file_names`` stores the names of files, and
-``doubts`` why a record may be private. ``maintenance`` is the store's background work.
+``doubts`` why a record may be private. ``ward_times`` says when a stay was on a sensitive ward. ``maintenance`` is the
+store's background work.
 """

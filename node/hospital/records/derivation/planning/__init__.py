@@ -1,6 +1,7 @@
 """The steps that ``planner`` runs for one original. They share a ``workspace``, and block on the disk.
 
 * ``naming`` finds the stored facts that the original concerns, and ``topics`` the labels that cover them all.
+  ``wards`` finds those that only the time on a ward has.
   ``reread`` keeps a restriction on a fact whose text an earlier release has misread.
 * ``statements`` enters what it says into each fact's history. ``lists``, ``orders``, ``addenda`` and ``reports`` do
   that for lists, medication orders, addenda and partial reports.

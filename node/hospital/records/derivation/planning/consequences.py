@@ -8,6 +8,7 @@ from node.hospital.records.derivation.planning.hand_corrections import find_stan
 from node.hospital.records.derivation.planning.workspace import PlanningWorkspace
 from node.hospital.records.store.derivation_rules import FactResolution
 from node.hospital.records.store.derivation_table import ClinicalFactHistory, ConversionRoleFlags
+from node.hospital.records.store.doubts import WARD
 from node.hospital.records.store.record_identity import DeliveryOptions
 from node.ledger.contracts.entries import RECORDS
 
@@ -72,6 +73,8 @@ def reconcile(workspace: PlanningWorkspace, history: ClinicalFactHistory, resolu
         may_relabel = (is_shown or is_corrected) and stating == {workspace.newest}
         held = workspace.components.held
         lacks_labels = may_relabel and not has_context_topics(workspace.chart, held, record, [delivery.about])
+        if may_relabel and delivery.about.ward_labels and not workspace.chart.denied(record):
+            _doubt_stored_medicine(workspace, record, delivery.about.ward_labels)
         if is_corrected and lacks_labels:
             workspace.plan.relabelled[record] = delivery.about
         elif lacks_labels or not (is_shown or is_corrected):
@@ -82,6 +85,13 @@ def reconcile(workspace: PlanningWorkspace, history: ClinicalFactHistory, resolu
             workspace.plan.unlabelled.append(record)
     elif not is_shown or (resolution.is_confirmed and current.stage == ClinicalFactStatus.PRELIMINARY):
         workspace.convert_again(sorted(each for each in stating if not is_erased(each))[:1])
+
+
+def _doubt_stored_medicine(workspace: PlanningWorkspace, record: str, ward_labels: tuple[str, ...]) -> None:
+    """The report of its ward has come after it."""
+    entry = RECORDS.get(workspace.state, workspace.chart.ids(record)[-1])
+    if entry and not workspace.chart.topics(record).all.issuperset(ward_labels):
+        workspace.components.held.doubts.add(entry.patient, entry.commitment, [WARD])
 
 
 def _shows(workspace: PlanningWorkspace, record: str, content: str) -> bool:

@@ -5,6 +5,7 @@ from msgspec.structs import replace
 from caretrace.keys.did import encode_did
 from caretrace.protocol.ids import IdKind
 from node.formats.analysis.identity_keys import RECORD_URN, deduplication_keys_of
+from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.conversion.datatypes import with_also_sent
 from node.formats.conversion.facts import ClinicalFact, ClinicalFactStatus, Conversion, Json
 from node.formats.conversion.originals import encode_resource
@@ -12,6 +13,7 @@ from node.formats.fhir.elements import URI_SYSTEM
 from node.formats.fhir.extensions import DERIVED_SYSTEM, RANK, SENDER_SYSTEM
 from node.formats.fhir.file_formats import parse_resource
 from node.hospital.records.derivation.list_status import describe_list
+from node.hospital.records.derivation.planning.wards import find_ward_labels
 from node.hospital.records.derivation.planning.workspace import PlanningWorkspace
 from node.hospital.records.ingest.planner import IngestItem
 from node.hospital.records.store.record_identity import Pairing
@@ -47,7 +49,6 @@ def build_delivery(
         }
     )
     resource = parse_resource(content)
-    about = workspace.topics.metadata_for(patient, conversion, fact)
     known = workspace.cache.keys_by_content
     unsourced = content.replace(source.encode(), b"", 1)
     keys = known[unsourced] = known.get(unsourced) or deduplication_keys_of(resource, DERIVED_SYSTEM)
@@ -55,6 +56,11 @@ def build_delivery(
         # A late document's fact has its mark from the first version on. A repeat must find it all the same.
         unmarked = deduplication_keys_of(parse_resource(encode_resource(fact.resource)))
         keys = replace(keys, names=keys.names | {unmarked.content})
+    ward_labels = find_ward_labels(workspace, conversion, fact, names[fact], keys).difference(workspace.topics.denied)
+    # The original gets these too. Where its own words do not explain one, that must not count as a person's label.
+    workspace.plan.labels |= ward_labels - {GENETICS}
+    workspace.plan.converted.labels_of_facts |= ward_labels - conversion.topics - workspace.topics.stated
+    about = workspace.topics.metadata_for(patient, conversion, fact, ward_labels)
     return IngestItem(
         content=content, resource=resource, facts=keys, about=about, pairing=Pairing(), is_unclassified=True
     )

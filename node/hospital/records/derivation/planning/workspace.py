@@ -18,6 +18,7 @@ from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.conversion.dicom_studies import shorten_studies
 from node.formats.conversion.facts import ClinicalFact, ClinicalFactStatus, Conversion, Json, LabOrder, OrderEvent
 from node.formats.conversion.originals import OPT_IN_CATEGORIES, is_convertible
+from node.formats.conversion.wards import WardTimes
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, read_file_as_resource
 from node.hospital.records.derivation.cache import ConversionCache
 from node.hospital.records.derivation.fact_labels import OriginalTopics
@@ -36,6 +37,7 @@ from node.hospital.records.store.derivation_table import (
     SourceConversionState,
     read_row_unless_damaged,
 )
+from node.hospital.records.store.ward_times import WARD_HISTORY
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_versions
 
@@ -52,6 +54,7 @@ _EVENT_HISTORIES = (
     LAB_ORDER_HISTORY,
     UNRECORDED_HISTORY,
     OTHER_TIME_HISTORY,
+    WARD_HISTORY,
 )
 
 
@@ -131,6 +134,8 @@ class PlanningWorkspace:
         self.quotable = dict[bytes, list[NamedConversion]]()
         # By visit number: the names of the Encounters that this original states.
         self.stays = dict[str, set[str]]()
+        # By visit number: the stints that were read for its facts.
+        self.ward_times = dict[str, WardTimes]()
         # The products whose place in their order is clear, so that they cause no gap.
         self.explained_products = set[OrderEvent]()
         # By name: the opened histories, those that were read from the table, and what counted before this plan.
