@@ -11,6 +11,8 @@ _CAUSES = {
     "unreachable": "{member} or its EHR does not answer, so {what} may be missing or outdated",
     "refused": "{member} has {what} in its EHR that could not be copied; ask that hospital",
     "withheld": "the EHR of {member} has withheld {what}; ask that hospital",
+    "allergy_withheld": "{member} has an allergy that it withholds from some readers; "
+    "ask the patient about allergies before you prescribe",
     "not_copied": "{member} does not copy all {what} from its EHR; ask that hospital",
     "only_directives": "of the {what} in its EHR, {member} copies only advance directives; ask that hospital",
     "identity": "{member} is not sure who the patient is in its EHR, so {what} may be missing; ask that hospital",
@@ -33,7 +35,7 @@ class RecordGap(Struct, kw_only=True):
     """A response may lack data that the hospital ``member`` has. Treat a ``cause`` that you do not know as a gap too.
 
     The causes are ``copying``, ``outdated``, ``unreachable``, ``refused``, ``withheld``, ``not_copied``, ``identity``,
-    ``linked``, ``matching``, ``possible_match``, ``converted``, ``only_directives``,
+    ``linked``, ``matching``, ``possible_match``, ``converted``, ``only_directives``, ``allergy_withheld``,
     ``lost``, ``left``, ``not_permitted``, ``not_released``, ``in_doubt``, ``not_searched``, ``reload`` and ``unknown``.
     ``types`` are FHIR types; none mean all.
     ``as_of`` is when the hospital last read them from its EHR. ``records`` are those concerned, if the ledger has them.

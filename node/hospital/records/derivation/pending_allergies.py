@@ -4,7 +4,8 @@ The answer is the same for all readers, so it reveals no exclusion.
 
 An original or an allergy in FHIR is closed to readers who are excluded from one of its labels. The conversion gives
 them the allergy without the sensitive words, or a stand-in. Until then, they get a gap: ``copying`` while the
-conversion is under way, and ``refused`` if the ledger does not let this member add the record.
+conversion is under way, and ``allergy_withheld`` if the ledger does not let this member add the record. That one has
+the stand-in's advice.
 """
 
 import logging
@@ -66,7 +67,7 @@ class PendingAllergies:
         self._has_opted_out = has_opted_out
         self._checked = BoundedCache[bytes, _Checked](CHARTS_KEPT)
 
-    async def convert(self, patient: bytes, wait_s: float) -> Literal["", "copying", "refused"]:
+    async def convert(self, patient: bytes, wait_s: float) -> Literal["", "copying", "allergy_withheld"]:
         """Have a chart's hidden allergies converted. Return the cause of the gap that remains after ``wait_s``."""
         person = PEOPLE.get(self._components.ledger.state, patient)
         checked = self._checked.get(patient) or _Checked()
@@ -78,7 +79,7 @@ class PendingAllergies:
                 return ""  # An opt-out is silent.
             if not await in_thread(self._may_convert, patient, reads_only=True):
                 self._checked.put(patient, checked._replace(started=()))
-                return "refused"
+                return "allergy_withheld"
         pending = self._worker.pending
         self._worker.enqueue(*(each for each in checked.waiting if each not in pending and each not in checked.started))
         checked = checked._replace(started=checked.waiting)
@@ -92,7 +93,7 @@ class PendingAllergies:
             await trio.sleep(POLL_S)
         refused = await in_thread(lambda: tuple(filter(self._is_refused, checked.waiting)), reads_only=True)
         self._checked.put(patient, checked._replace(waiting=refused))
-        return "refused" if refused else ""
+        return "allergy_withheld" if refused else ""
 
     def _is_refused(self, version: bytes) -> bool:
         first = load_versions(self._components.ledger.state, version)[0]

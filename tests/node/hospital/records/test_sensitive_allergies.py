@@ -355,9 +355,10 @@ async def test_a_stand_in_that_its_hospital_may_not_add_is_a_gap_for_every_reade
     if is_tried:
         await town.start_workers()
 
-    assert await gaps() == ["source.refused"]
+    assert await gaps() == ["source.allergy_withheld"]
     assert town.chain.do("consent.exclude", Exclude(private, emergency=False), [guest], "south").code == "ok"
-    assert await gaps() == ["source.refused"]
+    assert await gaps() == ["source.allergy_withheld"]
+    assert "ask the patient about allergies before you prescribe" in str(await town.resources(ALLERGY, guest.key))
 
     town.chain.grant(guest, adding, "south")
     with patch.multiple("node.hospital.ehr.gaps", REREAD_S=0, CONVERSION_WAIT_S=0):
