@@ -104,6 +104,13 @@ class DailyAccessLogger:
         """Log that a researcher learns whether some patients take part in their study. This blocks."""
         self.log_blocking(self.practitioner(researcher), "part in research", map(encode_did, patients))
 
+    async def log_outage_read(self, reader: bytes, patient: bytes) -> None:
+        """Log that a practitioner whom the ledger does not know yet reads in an emergency without a quorum."""
+        viewer = await in_thread(self.practitioner, reader, reads_only=True)
+        await self.log(
+            viewer, "records, in an emergency during an outage", [encode_did(patient)], self._context.wall_ms()
+        )
+
     def _batches(self, viewer: Viewer, what: str, patients: Iterable[str], time_ms: int) -> list[list[str]]:
         missing = sorted(self.not_logged(viewer, what, patients, time_ms))
         return [missing[start : start + BATCH_PATIENTS] for start in range(0, len(missing), BATCH_PATIENTS)]

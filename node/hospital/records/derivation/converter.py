@@ -686,7 +686,8 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
             return False
         return True
 
-    def _destroy(self, version: bytes) -> None:
+    def destroy_with_tombstone(self, version: bytes) -> None:
+        """Destroy a version whose erasure the ledger does not know of. This blocks."""
         self._table.store_tombstone(version)
         self._components.held.doubts.erase_codes(version)
         destroy_record(self._vault, self._data_keys, version)
@@ -698,7 +699,7 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
             sources = read_row_unless_damaged(self._table.sources_of, each) or NO_SOURCES
             is_erased = self._components.fact_store.is_erased(each)
             if sources.quoted and sources.name.startswith("Observation/") and not is_erased:
-                self._destroy(each)
+                self.destroy_with_tombstone(each)
 
     def _destroy_orphans(self, erased: bytes, patient: bytes) -> None:
         def is_gone(original: bytes) -> bool:
@@ -706,13 +707,14 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
             return (
                 original == erased
                 or is_keyless
+                or self._table.has_tombstone(original)
                 or has_member_confirmed_destruction(self._context.state, self._context.member, original)
             )
 
         for each in self._converter.derived_versions(erased):
             _, originals, quoted = read_row_unless_damaged(self._table.sources_of, each) or NO_SOURCES
             if all(map(is_gone, originals)) or any(map(is_gone, quoted)):
-                self._destroy(each)
+                self.destroy_with_tombstone(each)
         erase_search_index(self._data_keys, patient)
         if (known := self._components.fact_store.find(erased)) and known.facts is None:
             self._converter.forget_original(erased, patient)

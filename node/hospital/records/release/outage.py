@@ -9,6 +9,8 @@
   continues after a restart. A read is kept by its holder, and by the reader's member: one lost disk loses no trace.
 * The member that has accepted a request reports it as soon as there is a quorum. Those with a copy wait a little, so
   that the ledger is not sent each statement several times.
+* Only the reader's member can renew the enrolment of a first login, without which the ledger takes no statement. That
+  member may stay down, so the holder writes such a read to its access log too.
 
 Example: east and west are down. Ben of south opens an emergency, which south and north store. North serves him Pia's
 allergy, and both store that too. East returns. South reports the emergency, and then north reports the read. Ben reads
@@ -16,7 +18,7 @@ a letter in the same emergency, and north has that on the ledger before he gets 
 """
 
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import override
@@ -38,6 +40,7 @@ from node.conditions import report_condition
 from node.hospital.member.batching import run_concurrently
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import SERVED_TIMEOUT_S, ReleaseRefusedError, wait_for_outcome
+from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.peer_service import RAW, PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, SingleJobWorker
@@ -91,6 +94,9 @@ class OutageLog(SingleJobWorker):
 
     name = "outage"
     retry_s = 1.0
+
+    log_read = RequiredHook[Callable[[bytes, bytes], Awaitable[None]]]()
+    """Writes to the access log that a practitioner has read a patient's records."""
 
     def __init__(
         self,
@@ -247,7 +253,14 @@ class OutageLog(SingleJobWorker):
             await self._commit_statement(emergency)
         await self._store(read)
         await self._commit_statement(read)
-        return self.permits_of(read)
+        disclosure = self.permits_of(read)
+        if self.enrolments.is_owed(disclosure.event.requester):
+            try:
+                await self.log_read(disclosure.event.requester, disclosure.event.patient)
+            except VaultError as error:
+                # The read itself is stored, so the emergency need not fail.
+                log.error("a first login's read without a quorum is not in the access log: %s", error)
+        return disclosure
 
     async def _commit_statement(self, request: Transaction) -> None:
         if not (self.is_reported(request) or self._context.is_in_outage()):

@@ -5,7 +5,8 @@ So a derived record whose rows are lost is refused, and never taken for an indep
 
 An *original* is a stored C-CDA document or HL7 v2 message, and each *fact* in it becomes a derived record. The table
 has three kinds of row: an original's state, a fact's *history* (each original's statement about it), and a *tombstone*
-for each derived version that was destroyed with its original. ``records.derivation`` writes them.
+for each version that was destroyed with another one: a derived one, or the first copy of a moved record.
+``records.derivation`` writes them.
 
 An *excerpt* is a derived record with a part of an original's text. A *gap* is content that was not converted.
 """
@@ -284,18 +285,22 @@ class DerivationTable:
         return keys, history
 
     def has_tombstone(self, version: bytes) -> bool:
-        """Tell whether a derived version was destroyed with its original. The ledger does not know that."""
+        """Tell whether a version was destroyed with another one. The ledger does not know that."""
         return _TOMBSTONES.open(self._data_keys).get(version) is not None
 
     def is_destroyed(self, version: bytes, entry: RecordEntry) -> bool:
-        """Like ``has_tombstone``, for any record. A damaged tombstone is still one."""
+        """Tell whether a record is a derived version with a tombstone. For other records, this reads no row."""
+        return ConversionRoleFlags.DERIVED in self.role_of(entry) and self.may_have_tombstone(version)
+
+    def may_have_tombstone(self, version: bytes) -> bool:
+        """Like ``has_tombstone``, but a damaged tombstone is still one."""
         try:
-            return ConversionRoleFlags.DERIVED in self.role_of(entry) and self.has_tombstone(version)
+            return self.has_tombstone(version)
         except DataKeyDamagedError:
             return True
 
     def store_tombstone(self, version: bytes) -> None:
-        """Note that a derived version is destroyed on purpose."""
+        """Note that a version is destroyed on purpose."""
         _TOMBSTONES.open(self._data_keys).put(version, MARK)
 
     def histories_of(self, first: bytes) -> Iterator[ClinicalFactHistory]:
@@ -366,7 +371,7 @@ _TOMBSTONES = ValueFamily(
     "erased with its original ",
     BY_RECORD,
     bytes,
-    content="says that a derived version was destroyed on purpose",
+    content="says that a derived version, or the first copy of a moved record, was destroyed on purpose",
     on_damage="fail",
     at_merger=With("conversion of"),
     at_forget=NO_NAMES,

@@ -1,5 +1,7 @@
 """A login opens an emergency in one call, whenever the quorum ends, and also if it is the person's first."""
 
+from unittest.mock import patch
+
 import pytest
 import trio
 
@@ -10,6 +12,7 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.people import RevokePractitioner
 from node.hospital.mail.mailer import _news_in
 from node.hospital.member.custodian import ReleaseRefusedError
+from node.hospital.records.release import outage
 from node.hospital.records.release.outage import NO_OUTAGE
 from node.hospital.sso import users
 from node.hospital.sso.schemas import EMERGENCIES, ENROLMENT, PERMITS
@@ -168,6 +171,32 @@ async def test_a_late_enrolment_outlasts_a_restart_and_an_outage_of_days(ward):
         await ward.reconnect()
 
     assert ward.trail() == [("emergency", "ok"), ("read", "ok")]
+
+
+@pytest.mark.parametrize("is_first_login", [False, True])
+async def test_a_read_has_a_trace_although_the_readers_hospital_stays_down(ward, is_first_login):
+    (record,) = await ward.records()
+    async with ward.client() as client:
+        if not is_first_login:
+            await ward.enrol(client)
+        ward.cut_off()
+        case_of(await ward.open(client))
+        assert await ward.gets(client, record)
+    ward.chain.wait(DAY_S)
+    ward.chain.held.clear()  # What was pending has expired.
+    ward.north = ward.north.restarted()
+
+    async with ward.client():
+        ward.chain.is_in_outage = ward.chain.is_holding = False
+        for _ in range(3):
+            await ward.north.outage_log.enrolments.step()
+            with patch.object(outage, "COPY_WAIT_S", 0):
+                await ward.north.outage_log.step()
+        listed = await ward.listed_at_north("/v1/looks", patient=encode_did(PIA.key))
+
+    logged = [(each["actor_member"], each["what"]) for each in listed["looks"] if each["origin"] == "ehr"]
+    assert ward.trail() == [("emergency", "ok"), ("read", "ok")] * (not is_first_login)
+    assert logged == [("south", "records, in an emergency during an outage")] * is_first_login
 
 
 # --- The quorum ends during the opening -------------------------------------------------------------------------------
