@@ -285,6 +285,24 @@ class LotStatus(Struct, kw_only=True):
     """The members that are told the ``holders`` of a lot that is recalled on the ledger."""
 
 
+class ProductLot(Struct, kw_only=True):
+    """How many ``packs`` of a lot were commissioned. ``level`` is the class of a recall of the whole lot."""
+
+    lot: str
+    expiry: Time
+    packs: int
+    recalled_packs: int
+    level: int | None
+
+
+class ProductLots(Struct, kw_only=True):
+    """The lots of a product on the ledger, by number. Unless it is ``complete``, the node's index is not ready."""
+
+    gtin: str
+    lots: list[ProductLot]
+    complete: bool
+
+
 class QuarantinedPacks(Struct, kw_only=True):
     """Packs in quarantine. The ``status`` is ``open``, ``overdue``, or the finding."""
 

@@ -18,6 +18,12 @@ class OnePack(Struct, frozen=True):
     serial: str
 
 
+class OneProduct(Struct, frozen=True):
+    """A product."""
+
+    gtin: str
+
+
 class OneLot(Struct, frozen=True):
     """A lot of a product."""
 
@@ -144,6 +150,7 @@ PREVIEW_RECALL = Operation("POST /v1/products/recall-preview", Recall, answers.R
 TRACE = Operation("GET /v1/products/trace", OnePack, answers.PackHistory)
 STOCK = Operation("GET /v1/products/stock", NoQuestion, answers.StockList)
 SHIPMENTS = Operation("GET /v1/products/shipments", ShipmentsQuestion, answers.Shipments)
+LOTS = Operation("GET /v1/products/lots", OneProduct, answers.ProductLots)
 LOT = Operation("GET /v1/products/lots/{gtin}/{lot:path}", OneLot, answers.LotStatus)
 QUARANTINES = Operation("GET /v1/products/quarantines", QuarantinesQuestion, answers.QuarantineList)
 QUARANTINE = Operation("GET /v1/products/quarantines/{quarantine}", OneQuarantine, answers.QuarantinedPacks)

@@ -5,7 +5,7 @@ import click
 from cli.command import CommandGroup
 
 _SECTIONS = {
-    "Check": ("verify", "scan", "trace", "lot", "stock", "rights"),
+    "Check": ("verify", "scan", "trace", "lot", "lots", "stock", "rights"),
     "Manufacture": ("commission", "uncommission", "correct-lot"),
     "Ship and receive": ("pack", "unpack", "ship", "shipments", "receive", "cancel", "lost"),
     "Dispense": ("dispense", "implant", "implants", "correct-implant", "issue", "return", "decommission", "undo"),
@@ -38,6 +38,7 @@ _SECTIONS = {
         "issue": "cli.commands.product.operations:issue_to_ward",
         "lost": "cli.commands.product.operations:report_shipment_lost",
         "lot": "cli.commands.product.queries:show_lot",
+        "lots": "cli.commands.product.lots:list_lots",
         "names": "cli.commands.product.catalog:list_product_catalog",
         "pack": "cli.commands.product.operations:pack_container",
         "quarantine": "cli.commands.product.operations:quarantine_packs",

@@ -29,6 +29,7 @@ from caretrace.protocol.product import Level, RecallReason
 from caretrace.protocol.refusals import REFUSALS
 from caretrace.text import printable
 from cli.command import CliCommand, CommandResult, read_file_bounded
+from cli.commands.product.lots import recall_all_lots
 from cli.commands.product.operations import run_operation
 from cli.commands.product.packs import dry_run_result, gtin, serial_list_options
 from cli.layout import format_table
@@ -50,7 +51,9 @@ _PERMANENT = "A recall is permanent. To stop packs while you investigate: caretr
 )
 @gtin
 @click.option("--lot", metavar="LOT", help="The lot number. With --local, also several with commas between them.")
-@click.option("--all-lots", is_flag=True, help="With --local: every lot of the product, also those that arrive later.")
+@click.option(
+    "--all-lots", is_flag=True, help="Every lot of the product. Only with --local, also those that come later."
+)
 @partial(serial_list_options, has_own_preview=True)
 @click.option("--with-contents", is_flag=True, help="For cases: also recall the packs in them.")
 @click.option(
@@ -98,20 +101,27 @@ def recall_lot_or_packs(
     A recall of packs reaches their cases. A recall of cases reaches their packs only with --with-contents, and if
     this node has captured the EPCIS events of their packing.
 
+    --all-lots shows the product's lots, asks, and recalls each. Without a terminal it needs --yes. Repeat it after a
+    failure, and for lots that are commissioned later.
+
     If the manufacturer is no member, each hospital enters its recall with --local. That first shows how many packs and
     patients match. Then it tells the patients, and gives the pharmacy its tasks.
     """
     if not local:
         if lot_file or reference or name:
             raise usage_error("--lots, --reference and --name are for a published recall", "add --local")
-        if all_lots or means_all_lots(lot or ""):
-            raise usage_error(
-                "nothing was recalled: a recall on the ledger names one lot, and cannot say 'all lots'",
-                "recall each lot. For itself alone, a hospital can give --local --all-lots",
-            )
-        if lot is None:
-            raise usage_error("no lot was specified", "--lot LOT")
-        recall = Recall(gtin=gtin, lot=lot, serials=numbers, level=level, reason=reason, with_contents=with_contents)
+        if means_all_lots(lot or ""):
+            raise usage_error(f"nothing was recalled: {lot!r} is no lot number", "for all lots, give --all-lots")
+        if all_lots and (lot or numbers):
+            raise usage_error("--all-lots cannot be combined with --lot or --serial", "name all lots, or one")
+        if not (lot or all_lots):
+            raise usage_error("no lot was specified", "--lot LOT, or --all-lots")
+        recall = Recall(
+            gtin=gtin, lot=lot or "", serials=numbers, level=level, reason=reason, with_contents=with_contents
+        )
+        if all_lots:
+            describe = partial(_fetch_reach, session)
+            return recall_all_lots(session, recall, describe, yes=yes, dry_run=list_preview is not None)
         # ``serial_list_options`` gives it only with --dry-run.
         if list_preview:
             return _dry_run(session, recall, list_preview)
@@ -166,6 +176,10 @@ def _dry_run(session: Session, recall: Recall, list_preview: Json) -> CommandRes
 
 def _fetch_preview(session: Session, recall: Recall) -> RecallPreview:
     return call_operation(session, PREVIEW_RECALL, recall)[0]
+
+
+def _fetch_reach(session: Session, recall: Recall) -> list[str]:
+    return _describe_reach(recall, _fetch_preview(session, recall))
 
 
 def _recall_on_ledger(session: Session, recall: Recall, *, asks: bool) -> CommandResult:

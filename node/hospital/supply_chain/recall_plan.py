@@ -4,9 +4,9 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from caretrace.answers.product import PacksOfLot, RecallPreview
+from caretrace.answers.product import PacksOfLot, ProductLot, ProductLots, RecallPreview
 from caretrace.protocol.product import lot_id
-from caretrace.protocol.product_state import DERIVED_LOTS, LOTS, REGULATORS, SERIES, LotEntry
+from caretrace.protocol.product_state import DERIVED_LOTS, LOTS, REGULATORS, SERIES, LotEntry, SeriesEntry, unit_count
 from caretrace.protocol.refusals import REFUSALS
 from node.hospital.member.context import MemberContext
 from node.hospital.supply_chain.lot_stock import LotStockLocator
@@ -15,6 +15,7 @@ from node.hospital.supply_chain.serials import SerialListStore, is_placeholder_s
 from node.hospital.supply_chain.stock import Pack, StockLocator, SupplyChainError
 from node.ledger.contracts.entries import is_member_or_successor
 from node.ledger.views.index import LedgerIndex
+from node.ledger.views.rendering import format_time_s
 
 
 class RecallScope(NamedTuple):
@@ -63,6 +64,17 @@ class RecallPlanner:
         named = RecallScope(entry, [*by_unit.values()])
         return RecallPlan(named, self._contents(named))
 
+    def lots_of(self, gtin: str) -> ProductLots:
+        """Return all lots that a recall of a product could name."""
+        state = self._context.state
+        indexed = LedgerIndex(self._context.ledger).find_series_of_product(gtin)
+        by_lot = defaultdict[bytes, list[SeriesEntry]](list)
+        for series in self._serials.series(gtin) if indexed is None else indexed:
+            if entry := SERIES.get(state, series):
+                by_lot[entry.lot].append(entry)
+        lots = [_show_lot(lot, entries) for name, entries in by_lot.items() if (lot := LOTS.get(state, name))]
+        return ProductLots(gtin=gtin, lots=sorted(lots, key=lambda each: each.lot), complete=indexed is not None)
+
     def is_recalled(self, scope: RecallScope, level: int) -> bool:
         """Tell whether a recall of this class would change nothing."""
         if scope.packs:
@@ -109,3 +121,11 @@ class RecallPlanner:
         entries = (SERIES.get(self._context.state, series) for series in all_series)
         count = len(scope.packs) or sum(each.count for each in entries if each and each.lot == lot_id(gtin, lot))
         return PacksOfLot(gtin=gtin, lot=lot, packs=count)
+
+
+def _show_lot(lot: LotEntry, all_series: list[SeriesEntry]) -> ProductLot:
+    packs = sum(each.count for each in all_series)
+    recalled = packs if lot.level else sum(unit_count(each.recalled) for each in all_series)
+    return ProductLot(
+        lot=lot.lot, expiry=format_time_s(lot.expiry_s), packs=packs, recalled_packs=recalled, level=lot.level
+    )

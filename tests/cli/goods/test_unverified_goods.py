@@ -138,8 +138,8 @@ def test_a_placeholder_is_no_lot_and_the_refusal_names_the_way_to_recall_all_lot
     for lot, exit_code in {"ALL": 2, "*": 2, "alle": 2, "A17;N/A": 1}.items():
         refused = product(network, f"{recall} --local --reference D-17 --lot {lot}", exit_code)
         assert (refused["code"], "--all-lots" in refused["hint"]) == ("lots.not_a_lot", True)
-    for lots in ("--lot ALL", "--all-lots"):
-        assert "names one lot" in product(network, f"{recall} {lots}", 2)["message"]
+    assert "--all-lots" in product(network, f"{recall} --lot ALL", 2)["hint"]
+    assert "--local" in product(network, f"{recall} --all-lots", 5)["hint"]
     assert "does both" in product(network, f"{recall} --local --reference D-17 --all-lots --lot A17", 1)["message"]
     notice = PublishedRecall(gtin=GTIN, lots=["ALL"], level=1, reference="D-17")
     with pytest.raises(SupplyChainError, match="not a lot number"):
