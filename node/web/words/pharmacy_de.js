@@ -104,6 +104,8 @@ export default {
   'counter.noPacks': 'Hier erscheinen die Packungen, die Sie scannen.',
   'counter.moreRecalls': { one: 'Ein weiterer Rückruf hat offene Aufgaben', other: '{count} weitere Rückrufe haben offene Aufgaben' },
   'counter.patient': 'Patientennummer oder Name',
+  'counter.noChart': 'Hat keine Akte in CareTrace, deshalb wird kein Rückruf diese Person nennen. Die Anmeldung kann sie registrieren, wenn Ihre IT das erlaubt hat. Notieren Sie die Charge bis dahin im System Ihres Krankenhauses.',
+  'counter.nobodyFound': 'In diesem Krankenhaus wurde niemand gefunden. Ohne gewählte Person nennt ein Rückruf niemanden. Prüfen Sie die Schreibweise, oder fragen Sie die Anmeldung.',
   'counter.choose': 'Auswählen',
   'counter.toNobody': 'Ohne Patientenzuordnung',
   'counter.notChosen': 'Niemand ausgewählt: Ein Rückruf würde niemanden erreichen.',

@@ -104,6 +104,8 @@ export default {
   'counter.noPacks': 'The packs that you scan appear here.',
   'counter.moreRecalls': { one: 'One more recall has open tasks', other: '{count} more recalls have open tasks' },
   'counter.patient': 'MRN or name',
+  'counter.noChart': 'Has no chart in CareTrace, so no recall will name this patient. The registration desk can register them, if your IT has allowed that. Until then, note the lot in your hospital\'s own system.',
+  'counter.nobodyFound': 'Nobody found at this hospital. Without a patient, no recall will name anybody. Check the spelling, or ask the registration desk.',
   'counter.choose': 'Choose',
   'counter.toNobody': 'No patient',
   'counter.notChosen': 'No patient chosen: a recall would reach nobody.',

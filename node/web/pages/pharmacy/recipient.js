@@ -31,14 +31,14 @@ export function recipientSearch({ me }, till, onChosen) {
       till.removePatient();
       /** @type {{ patients: Match[] }} */
       const { patients } = await post(me, '/v1/patient-names/find', { [isMrn ? 'number' : 'name']: text, birth_date: born });
-      say(patients.length ? '' : words('search.nobody'), true);
+      say(patients.length ? '' : words('counter.nobodyFound'), true);
       // A match without a `patient` has no chart, and one that is not `exact` is only similar. Neither is chosen
       // unseen.
       if (patients.length === 1 && patients[0].patient && patients[0].exact) choose(patients[0]);
       else update({ found: patients });
     });
     const line = (/** @type {Match} */ match) => html`<li><span>${match.name && nameAndBirth(match)} <span class="soft">${mrnValue(match.number)}</span></span>${
-      match.patient ? html`<button @click=${() => choose(match)}>${words('counter.choose')}</button>` : words('search.noKey')}</li>`;
+      match.patient ? html`<button @click=${() => choose(match)}>${words('counter.choose')}</button>` : html`<small class="no-chart">${words('counter.noChart')}</small>`}</li>`;
     return html`<form id="find-recipient" @submit=${find}>${fields}<button>${words('search.find')}</button></form>${
       found.length ? html`<ul class="lines" id="recipients">${found.map(line)}</ul>` : omitted}`;
   });
