@@ -1,4 +1,4 @@
-"""Recognises stored HL7 v2 messages, which only the patient and the custodian's own staff get.
+"""Recognises stored HL7 v2 messages, which only the patient and the custodian's own clinicians can get.
 
 Beside its clinical facts, a message has addresses, relatives, insurance and state numbers. No consent names these.
 """

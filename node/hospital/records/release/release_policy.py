@@ -36,7 +36,7 @@ from typing import override
 
 from msgspec.structs import replace
 
-from caretrace.protocol.codes import HIDDEN_MARK, TOLD_MARK
+from caretrace.protocol.codes import CATEGORIES, HIDDEN_MARK, TOLD_MARK
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.treatment import BY_CLAIM
@@ -44,7 +44,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.people.person import RelatedCharts
 from node.hospital.people.protections import PROTECTED
 from node.hospital.people.unclaimed import OBJECTED
-from node.hospital.records.release.derived_release import ERASED
+from node.hospital.records.release.derived_release import ERASED, add_labels
 from node.hospital.records.release.raw_messages import RAW_MESSAGE
 from node.hospital.records.release.release_requests import (
     ClinicalRead,
@@ -56,6 +56,7 @@ from node.hospital.records.release.release_requests import (
     StudyRead,
     request_of_permit,
 )
+from node.hospital.records.store.held_records import explicitly_denied_record_ids
 from node.ledger.contracts.entries import (
     PEOPLE,
     AccessEntry,
@@ -63,9 +64,10 @@ from node.ledger.contracts.entries import (
     are_same_member,
     is_member_or_successor,
 )
-from node.ledger.contracts.policy import PolicyRequest, RecordFacts
+from node.ledger.contracts.policy import UNDATED, PolicyRequest, RecordFacts
 from node.ledger.contracts.record_state import load_versions
 from node.ledger.views.access import PractitionerChartRights
+from node.ledger.views.activations import is_activated_by
 from node.ledger.views.classes import RecordClass
 from node.settings.config import ProtectionPolicy, Step
 
@@ -107,6 +109,7 @@ class RecordReleasePolicy(RecordClass, frozen=True, kw_only=True):
         is_text: it is a letter, a narrative or an excerpt that was converted from such an original.
         is_original: it is a C-CDA document or an HL7 v2 message.
         closed_to_others: the code of the reason why only the patient and the custodian's staff get it.
+        labels_of_facts: if it is a message, its facts' sensitive labels, such as a ward's. Only if she hides a topic.
         opens_in_emergency: it is ``closed`` only by a freeze that lets break-glass access through.
         frozen_account: the account that has activated its chart, while that account's own chart is frozen.
         lapsed, unended: the patient's rules whose periods the ledger misjudges (``release_requests``).
@@ -129,6 +132,7 @@ class RecordReleasePolicy(RecordClass, frozen=True, kw_only=True):
     is_text: bool = False
     is_original: bool = False
     closed_to_others: str = ""
+    labels_of_facts: RecordFacts | None = None
     opens_in_emergency: bool = False
     frozen_account: bytes | None = None
     lapsed: frozenset[bytes] = frozenset()
@@ -353,15 +357,25 @@ def _closed_to_everybody(policy: RecordReleasePolicy, request: ReleaseRequest) -
     return policy.closed
 
 
-def _message_for_another_hospital(policy: RecordReleasePolicy, request: ReleaseRequest) -> str:
-    """An HL7 v2 message stays in its hospital. It has addresses, relatives and insurance, which no consent names."""
-    if not policy.closed_to_others:
+def _raw_message(policy: RecordReleasePolicy, request: ReleaseRequest) -> str:
+    """An HL7 v2 message has addresses, relatives and insurance, which no consent names. Others get its facts.
+
+    The patient gets it. So do the custodian's clinicians, unless she hides something from them: then they get only a
+    message that has more than its facts, and no fact that she hides.
+    """
+    code = policy.closed_to_others
+    if not code or isinstance(request, StudyRead):
         return RELEASED
-    if isinstance(request, ClinicalSearch) and policy.closed_to_others != RAW_MESSAGE:
+    if isinstance(request, PatientRead):
+        is_hers = _is_the_patient(request) or is_activated_by(request.state, policy.entry.patient, request.reader)
+        return RELEASED if is_hers else _refusal_of_its_facts(policy, request) or code
+    if isinstance(request, ClinicalRead | ClinicalSearch) and _is_own_staff(policy, request):
+        if code == RAW_MESSAGE and _hides_anything_from(request, policy):
+            return code
+        return _refusal_of_its_facts(policy, request)
+    if isinstance(request, ClinicalSearch) and code != RAW_MESSAGE:
         return RELEASED  # It has more than its converted facts, so the search must find it and name it as a gap.
-    if isinstance(request, ClinicalRead | ClinicalSearch | CopyRequest):
-        return policy.for_staff_of(request.state, request.member)
-    return RELEASED
+    return code
 
 
 def _chart_in_doubt(policy: RecordReleasePolicy, request: ReleaseRequest) -> str:
@@ -386,9 +400,14 @@ def _copy_for_treatment(policy: RecordReleasePolicy, request: ReleaseRequest) ->
 
 
 def _unreadable(policy: RecordReleasePolicy, request: ReleaseRequest) -> str:
-    """What the node cannot read counts as having each topic that she hides. A delegate gets no sign of it."""
+    """What the node cannot read counts as having each topic that she hides. A delegate gets no sign of it.
+
+    The custodian's clinicians see the same in their EHR. So only a rule that names them keeps it from them.
+    """
     if not policy.is_unreadable or _is_the_patient(request) or not _hides_a_topic_from(request, policy):
         return RELEASED
+    if isinstance(request, ClinicalRead | ClinicalSearch) and _is_own_staff(policy, request) and not policy.is_copy:
+        return IN_DOUBT if _is_denied_in_any_chart(_with_every_topic(policy), request, request.is_named) else RELEASED
     if policy.is_copy and isinstance(request, ClinicalRead | PatientRead):
         return ONLY_A_COPY  # Its custodian may have checked it.
     return DENIED if isinstance(request, PatientRead) else IN_DOUBT
@@ -402,7 +421,7 @@ _RULES = (
     _denies_a_hidden_allergy,
     _only_by_frozen_account,
     _closed_to_everybody,
-    _message_for_another_hospital,
+    _raw_message,
     _chart_in_doubt,
     _in_doubt,
     _unreadable,
@@ -435,6 +454,10 @@ def _is_the_patient(request: ReleaseRequest) -> bool:
     return isinstance(request, PatientRead) and request.reader == request.entry.patient
 
 
+def _is_own_staff(policy: RecordReleasePolicy, request: ClinicalRead | ClinicalSearch) -> bool:
+    return are_same_member(request.member, policy.entry.custodian, request.state)
+
+
 def _has_emergency(policy: RecordReleasePolicy, request: ClinicalRead | ClinicalSearch) -> bool:
     """A clinician breaks the glass in the own hospital's chart, and reads its matches by the treatment."""
     related = policy.related_charts
@@ -443,7 +466,7 @@ def _has_emergency(policy: RecordReleasePolicy, request: ClinicalRead | Clinical
 
 def _needs_certainty(policy: RecordReleasePolicy, request: ClinicalRead | ClinicalSearch) -> bool:
     """Tell whether the reader is another hospital's, and has neither an emergency nor a consent for the record."""
-    if are_same_member(request.member, policy.entry.custodian, request.state) or _has_emergency(policy, request):
+    if _is_own_staff(policy, request) or _has_emergency(policy, request):
         return False
     trusted = request.without_account(policy.frozen_account) if policy.frozen_account else request
     return not trusted.by_consent().is_permitted(policy.facts)
@@ -454,15 +477,37 @@ def _hides_a_topic_from(request: ReleaseRequest, policy: RecordReleasePolicy) ->
     supposed = _with_every_topic(policy)
     if isinstance(request, ClinicalRead | ClinicalSearch) and _has_emergency(policy, request):
         # The ledger sees no topic, so the permit may name a treatment or a consent although the glass is broken.
-        is_excluded = request.is_excluded_in_emergencies
-        elsewhere = _decide_in_related_charts(supposed, request.state, is_excluded)
-        return bool(elsewhere) or is_excluded(policy.entry, supposed.facts)
+        return _is_denied_in_any_chart(supposed, request, request.is_excluded_in_emergencies)
     if isinstance(request, StudyRead):
         # A study needs even an incidental category in its plan, so only her exclusions are asked about genetics.
         if any(is_excluded(policy.entry, supposed.facts) for is_excluded in request.exclusion_tests(policy.facts)):
             return True
         supposed = replace(supposed, facts=replace(policy.facts, marks=(HIDDEN_MARK,)))
     return bool(_first_refusal((_not_permitted, _excluded_in_another_chart), supposed, request))
+
+
+def _hides_anything_from(request: ReleaseRequest, policy: RecordReleasePolicy) -> bool:
+    """Tell whether an exclusion keeps any record from the recipient: by its category, day, label or id."""
+    denied = (record for chart in policy.charts for record in explicitly_denied_record_ids(request.state, chart))
+    anything = RecordFacts(
+        categories=(*CATEGORIES,), labels=(), days=UNDATED, together=(*denied,), marks=(HIDDEN_MARK,)
+    )
+    supposed = replace(policy.as_sensitive(), facts=anything)
+    return all(_is_denied_in_any_chart(supposed, request, test) for test in request.exclusion_tests(policy.facts))
+
+
+def _is_denied_in_any_chart(policy: RecordReleasePolicy, request: ReleaseRequest, is_excluded: ExclusionTest) -> bool:
+    return is_excluded(policy.entry, policy.facts) or bool(
+        _decide_in_related_charts(policy, request.state, is_excluded)
+    )
+
+
+def _refusal_of_its_facts(policy: RecordReleasePolicy, request: ReleaseRequest) -> str:
+    """Decide as if a message had the labels of its facts. They may have them from a stay that it only names."""
+    if policy.labels_of_facts is None:
+        return RELEASED
+    supposed = replace(policy.as_sensitive(), facts=add_labels(policy.facts, policy.labels_of_facts))
+    return _first_refusal((_not_permitted, _excluded_in_another_chart), supposed, request)
 
 
 def _with_every_topic(policy: RecordReleasePolicy) -> RecordReleasePolicy:

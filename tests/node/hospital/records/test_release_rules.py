@@ -222,9 +222,13 @@ def consent_for_west(world):
     world.grant(sharing_with("west"))
 
 
-def hiding_from_east(world):
-    denial = provision("deny", members=("east",), tags=(TOPIC,))
-    id_of(world.do("consent.exclude", Exclude(denial, True), [world.pia]))
+def hiding_from(world, chart=None, **actors):
+    id_of(world.do("consent.exclude", Exclude(provision("deny", tags=(TOPIC,), **actors), True), [chart or world.pia]))
+
+
+def consent_without_a_topic(world):
+    world.revoke(world.consent)
+    world.grant(sharing_with("north", "south", provisions=(provision("deny", tags=(TOPIC,)),)))
 
 
 REASONS = {
@@ -277,7 +281,16 @@ REASONS = {
     "hides": lambda world: world.exclude(world.pia, tags=(TOPIC,)),
     "hides_ordinarily": lambda world: world.exclude(world.pia, tags=(TOPIC,), in_emergencies=False),
     "hides_genetics": lambda world: world.exclude(world.pia, categories=("genetics",), in_emergencies=False),
-    "hides_from_east": hiding_from_east,
+    "hides_a_record": lambda world: world.exclude(world.pia, records=(world.add_record("note"),)),
+    "hides_july": lambda world: world.exclude(world.pia, days=FROM_JULY),
+    "no_copies": lambda world: world.exclude(world.pia, actions=("share",)),
+    "hides_from_east": lambda world: hiding_from(world, members=("east",)),
+    "hides_from_north": lambda world: hiding_from(world, members=("north",)),
+    "hides_from_nora": lambda world: hiding_from(world, practitioners=(NORA.key,)),
+    "hides_from_role": lambda world: hiding_from(world, roles=("north/physician",)),
+    "north_there": lambda world: hiding_from(world, OTHER_CHART, members=("north",)),
+    "all_but_a_topic": consent_without_a_topic,
+    "of_a_stay": lambda _: {"labels_of_facts": replace(FEBRUARY, labels=((TOPIC,),))},
     "copied": lambda _: {"is_copy": True},
     "treats": lambda world: world.admit(world.pia, "north"),
     "hidden_allergy": lambda world: denying_allergies(world, is_hidden=True),
@@ -380,8 +393,19 @@ by_dora+dora_frozen+protected .        frozen   frozen    frozen   frozen    .  
 misfiled                      misfiled misfiled misfiled  misfiled misfiled  misfiled  misfiled misfiled
 misfiled+of_two_originals     misfiled misfiled misfiled  misfiled misfiled  misfiled  denied   misfiled
 misfiled+protected            misfiled misfiled misfiled  misfiled denied    misfiled  misfiled misfiled
-message                       .        .        .         raw      raw       raw       raw      no-view/.
-unconverted_message           .        .        .         gap/.    gap/.     gap/.     gap      no-view/.
+
+message                       .        raw      .         raw      raw       raw       raw      no-view/.
+message+hides                 .        raw      raw       raw      raw       raw       raw      no-view/.
+message+hides_a_record        .        raw      raw       raw      raw       raw       raw      no-view/.
+message+hides_july            .        raw      raw       raw      raw       raw       raw      no-view/.
+message+linked+topic          .        raw      raw       raw      raw       raw       raw      no-view/.
+message+hides_from_east       .        raw      .         raw      raw       raw       raw      no-view/.
+message+no_copies             .        raw      .         raw      raw       raw       denied   no-view/.
+message+hides+of_a_stay       .        denied   raw       raw      raw       raw       raw      no-view/.
+unconverted_message           .        gap      .         gap/.    gap/.     gap/.     gap      no-view/.
+unconverted_message+hides     .        gap      .         gap/.    gap/.     gap/.     gap      no-view/.
+unconverted_message+of_a_stay .        gap      .         gap/.    gap/.     gap/.     gap      no-view/.
+unconverted_message+hides+of_a_stay .  denied   denied    gap/.    gap/.     gap/.     gap      no-view/.
 
 in_doubt                      .        .        .         .        doubt     .         .        .
 in_doubt+treats+from_july     .        .        .         denied   doubt     .         denied   .
@@ -393,11 +417,16 @@ unknown_form                  .        .        .         .        doubt     .  
 unknown_form+plain_allergy    .        .        .         .        .         .         .        .
 copied                        .        .        .         .        outage/.  .         .        .
 unreadable                    .        .        .         .        .         .         .        .
-unreadable+hides              .        denied   doubt     doubt    doubt     doubt     doubt    doubt
-unreadable+hides_ordinarily   .        denied   doubt     doubt    doubt     .         doubt    doubt
-unreadable+hides_genetics     .        denied   doubt     doubt    doubt     .         doubt    doubt
+unreadable+hides              .        denied   .         doubt    doubt     doubt     doubt    doubt
+unreadable+hides_ordinarily   .        denied   .         doubt    doubt     .         doubt    doubt
+unreadable+hides_genetics     .        denied   .         doubt    doubt     .         doubt    doubt
 unreadable+hides_from_east    .        .        .         .        doubt     .         .        .
-unreadable+linked+topic       .        denied   doubt     doubt    doubt     doubt     doubt    doubt
+unreadable+linked+topic       .        denied   .         doubt    doubt     doubt     doubt    doubt
+unreadable+hides_from_north   .        .        doubt     .        .         .         .        .
+unreadable+hides_from_nora    .        .        doubt     .        .         .         .        .
+unreadable+hides_from_role    .        .        doubt     .        .         .         .        .
+unreadable+linked+north_there .        .        doubt     .        .         .         .        .
+unreadable+all_but_a_topic    .        .        doubt     doubt    .         .         doubt    .
 hidden_allergy                .        denied   denied    denied   denied    denied    denied   denied
 open_allergies                .        .        .         .        .         .         .        .
 linked+telling+sensitive      .        doubt    doubt     doubt    doubt     doubt     doubt    doubt
