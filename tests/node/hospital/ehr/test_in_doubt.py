@@ -328,7 +328,7 @@ async def test_a_scan_is_withheld_while_she_hides_a_topic_until_somebody_has_che
 
     await north.keep_private(ada)
 
-    assert (await readable(south, scan, letter), await readable(north, scan)) == ([False, True], [False])
+    assert (await readable(south, scan, letter), await readable(north, scan)) == ([False, True], [True])
     assert GAP in await south.see("901", "DocumentReference")
     assert await types_in_doubt(south, ada) == [["DocumentReference"]]
     assert [(each["kind"], each["records"]) for each in await north.tasks()] == [("scan", [IdKind.RECORD.id(scan)])]
@@ -337,6 +337,13 @@ async def test_a_scan_is_withheld_while_she_hides_a_topic_until_somebody_has_che
     await convert_stored(north)
 
     assert (await readable(south, scan), await north.tasks()) == ([True], [])
+
+
+async def hide_from_north(north, ada):
+    """An exclusion of everybody leaves what is unchecked to the custodian's clinicians."""
+    await north.keep_private(ada)
+    rule = provision("deny", members=("north",), tags=((await north.node.label_tags.for_rule(ada.key, "HIV")).tag,))
+    require_ok(north.region.chain.do("consent.exclude", Exclude(rule, True), [ada], "north"))
 
 
 async def add_original(north, ada, content):
@@ -372,7 +379,7 @@ async def test_a_scan_withholds_the_message_that_carries_it_until_somebody_has_c
     await convert_stored(north)
     assert await readable(north, message) == [True]
 
-    await north.keep_private(ada)
+    await hide_from_north(north, ada)
 
     assert await readable(north, message) == [False]
     assert await types_in_doubt(north, ada) == [["DocumentReference"]]
@@ -382,7 +389,8 @@ async def test_a_scan_withholds_the_message_that_carries_it_until_somebody_has_c
 
     await IngestService(north.node.ingest_components).reclassify(IdKind.RECORD.parse(scan), (), ("HIV",), "Ruth Meier")
 
-    assert (await readable(north, message), await north.tasks()) == ([True], [])
+    assert (await types_in_doubt(north, ada), await north.tasks()) == ([], [])
+    assert await readable(north, IdKind.RECORD.parse(scan)) == [True]
 
 
 @in_region
@@ -391,7 +399,7 @@ async def test_a_message_with_a_scan_is_withheld_before_its_conversion(north, so
     message = await add_message_with_a_scan(north, ada, *LETTER)
     assert await readable(north, message) == [True]
 
-    await north.keep_private(ada)
+    await hide_from_north(north, ada)
 
     assert await readable(north, message) == [False]
     assert await types_in_doubt(north, ada) == [["Composition", "DocumentReference"]]
@@ -400,7 +408,7 @@ async def test_a_message_with_a_scan_is_withheld_before_its_conversion(north, so
 @in_region
 async def test_a_message_whose_scan_is_not_converted_is_withheld_until_somebody_has_checked_it(north, south):
     ada = await admit(north, south)
-    await north.keep_private(ada)
+    await hide_from_north(north, ada)
     message = await add_message_with_a_scan(north, ada, LETTER[0].replace("MDM^T02", "VXU^V04"), LETTER[1])
     await convert_stored(north)
     assert await readable(north, message) == [False]
@@ -409,7 +417,9 @@ async def test_a_message_whose_scan_is_not_converted_is_withheld_until_somebody_
     await IngestService(north.node.ingest_components).reclassify(message, (), ("HIV",), "Ruth Meier")
     await convert_stored(north)
 
-    assert (await readable(north, message), await north.tasks()) == ([True], [])
+    newest = load_versions(north.node.context.state, message)[-1]
+    assert not north.node.release_policies.for_request().of_record(newest, None).is_unreadable
+    assert await north.tasks() == []
 
 
 @pytest.mark.parametrize(("reader", "is_readable"), [("south", False), ("east", True)])
@@ -565,7 +575,7 @@ async def test_a_bare_code_withholds_its_original_before_its_conversion(north, s
     original = await add_original(north, ada, content)
     assert await readable(north, original) == [True]
 
-    await north.keep_private(ada)
+    await hide_from_north(north, ada)
 
     assert await readable(north, original) == [is_readable]
 
@@ -590,7 +600,7 @@ async def test_a_bare_code_withholds_its_original_too(north, south, label, is_re
 @in_region
 async def test_a_replaced_summary_stays_withheld_because_no_fact_gives_it_the_label_of_its_code(north, south):
     ada = await admit(north, south, sensitive_tests={"86406008": "HIV"})
-    await north.keep_private(ada)
+    await hide_from_north(north, ada)
     allergy = f'<component><section><code code="48765-2"/><entry>{cda_allergy("Latex")}</entry></section></component>'
     summary = summary_with_a_bare_code().replace(b"</structuredBody>", f"{allergy}</structuredBody>".encode())
 

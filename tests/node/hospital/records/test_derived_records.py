@@ -573,7 +573,9 @@ async def test_beside_a_hidden_fact_a_new_original_is_withheld_as_a_gap_until_it
     await town.start()
 
     async with town.reading_at_north():
-        assert (await town.can_read(repeating), await town.can_read(other)) == (False, True)
+        # While she hides a record from them, they get a converted message only as its facts.
+        assert (await town.can_read(repeating), await town.can_read(other)) == (False, is_erased)
+        assert await town.search(RESULT) == ["K 4.1"]
 
 
 @slow
