@@ -35,6 +35,7 @@ class WorklistTask(Struct, kw_only=True):
     possible ones, of ``same``, ``different`` and ``done``. A ``match`` is ``outdated`` if it rested on details that
     have changed since. The decision ``end`` ends that link, and lets the charts match again if they come to fit.
     The ``records`` of a ``scan`` are unreadable files that somebody must check.
+    Those of ``taken_back`` were changed by messages about ``second``, during a merge that is undone.
 
     The kinds ``silent_stay`` and, in one chart's list, ``closed_visit`` ask whether ``first`` is in the hospital's
     care. Their decisions are ``staying`` and ``left``.

@@ -66,6 +66,8 @@ _QUESTIONS = {
     "file_name": "A file has the second name or birth date. --same stores them, and --done keeps the first.",
     "not_moved": "A merge could not move the listed records. Have them sent again.",
     "link": "The EHR has linked two patients who differ, such as a mother and her baby.",
+    "taken_back": "While these two were merged, messages about the second have deleted, stopped or changed the listed "
+    "records of the first. Have the EHR send the first patient's allergies, diagnoses, medicines and results again.",
     "unmerge": "The EHR has undone a merge. Check the first chart, and have the listed records sent again.",
     "account": "The EHR has moved a visit between two patients. Check the first chart, and have that patient's "
     "allergies and the listed records sent again.",

@@ -83,6 +83,7 @@ _URGENCY = (
     "unreadable_name",
     "assign",
     "moved_visit",
+    "taken_back",
     "unknown_choice",
     "refusal",
     "file_refusal",

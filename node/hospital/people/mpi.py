@@ -64,8 +64,8 @@ class MrnReview(Struct, frozen=True):
     """The desk must check an MRN together with an ``other`` one. ``records`` were withdrawn, and must be sent again."""
 
     # ``unmerge``: a merge was undone. ``account``: a visit or an account has moved. ``link``: the EHR has linked two
-    # patients whose traits do not clearly agree.
-    kind: Literal["unmerge", "account", "link"]
+    # patients whose traits do not clearly agree. ``taken_back``: a wrong merge has changed the records.
+    kind: Literal["unmerge", "account", "link", "taken_back"]
     other: str
     records: tuple[str, ...] = ()
     follows_move: bool = False

@@ -23,6 +23,8 @@ export default {
   'worklist.kind.moved_visit': 'Das KIS hat einen Fall von der ersten zur zweiten Person verschoben. Niemand kann dessen Nachrichten lesen, bis Sie entscheiden. Die der zweiten Person werden dann endgültig zurückgezogen und müssen neu gesendet werden.',
   'worklist.assign': 'Einträge zuordnen',
   'worklist.kind.unmerge': 'Das KIS hat eine Zusammenführung aufgehoben. Lassen Sie die erste Akte auf fremde Einträge prüfen.',
+  'worklist.kind.taken_back': 'Solange beide zusammengeführt waren, haben Nachrichten über die zweite Person Einträge der ersten gelöscht, abgesetzt oder geändert. Lassen Sie das KIS die Allergien, Diagnosen, Medikamente und Befunde der ersten Person erneut senden.',
+  'worklist.records.taken_back': 'Diese Einträge wurden geändert: {records}',
   'worklist.kind.account': 'Das KIS hat einen Fall zwischen diesen Personen verschoben. Lassen Sie die erste Akte prüfen und die Allergien dieser Person neu senden.',
   'worklist.kind.guardian_consents': 'Eine gesetzliche Vertretung ist beendet, und ihre Freigaben enden am {day}. Bitten Sie die Person, selbst freizugeben, oder verlängern Sie die Vertretung.',
   'worklist.kind.guardian_ground': 'Die zweite Person handelt für die erste, die volljährig ist, und niemand hat eine Rechtsgrundlage vermerkt. Bitten Sie um einen Gerichtsbeschluss, ein gleichwertiges Dokument oder ein Formular, das die vertretene Person bei Ihnen unterschreibt.',

@@ -23,6 +23,8 @@ export default {
   'worklist.kind.moved_visit': 'The EHR has moved a visit from the first patient to the second. Nobody can read its messages until you decide. The second patient’s are then withdrawn for good, and must be sent again.',
   'worklist.assign': 'Assign the records',
   'worklist.kind.unmerge': 'The EHR has undone a merge. Have the first chart checked for the other person’s records.',
+  'worklist.kind.taken_back': 'While these two were merged, messages about the second patient have deleted, stopped or changed records of the first. Have the EHR send the first patient’s allergies, diagnoses, medicines and results again.',
+  'worklist.records.taken_back': 'These records have changed: {records}',
   'worklist.kind.account': 'The EHR has moved a visit between these patients. Have the first chart checked, and that patient’s allergies sent again.',
   'worklist.kind.guardian_consents': 'A guardianship is over, and the consents of the guardian end on {day}. Tell the patient to sign them again, or renew the guardianship.',
   'worklist.kind.guardian_ground': 'The second person acts for the first, an adult, and nobody has noted a legal ground. Ask for a court’s order, a like document, or a form that the patient signs at your desk.',

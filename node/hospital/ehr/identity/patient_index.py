@@ -10,7 +10,7 @@ ledger, other stores and other hospitals. ``docs/rules/identity.md`` has the rul
   Each inherits the other's matches at other hospitals, and loses them again if the merge is undone.
 * A merge in the EHR does not overrule the desk. If a person has kept the charts apart, it only makes the link possible.
 * ``merge_height`` is the ledger's height at a merge. Later records may be either person's, so they are withheld if the
-  merge is undone, until the desk assigns them.
+  merge is undone, until the desk assigns them. The desk also gets the older records that have changed since.
 * An MRN is *held* while the EHR seems to describe another person under it. Visits during a hold count only if the
   person turns out to be the same. If the chart's patient has another MRN in its place, the held one can *pass on* to
   the other person, with these visits.
@@ -70,6 +70,7 @@ class MasterPatientIndex:
             desk has a task for that.
         withhold_visits: withholds the messages of the visits or the account that have moved between two MRNs.
         withhold_since: withholds what a chart has got since its merge with another. It tells whether there is any.
+        find_taken_back: returns the records of a chart that messages have changed since a height. It blocks.
     """
 
     resync = RequiredHook[Callable[[bytes], Awaitable[None]]]()
@@ -77,6 +78,7 @@ class MasterPatientIndex:
     separate_records = RequiredHook[Callable[[bytes, Sequence[str]], Awaitable[bool]]]()
     withhold_visits = RequiredHook[Callable[[str, str, Sequence[str], str], Awaitable[None]]]()
     withhold_since = RequiredHook[Callable[[bytes, bytes, int], Awaitable[bool]]]()
+    find_taken_back = RequiredHook[Callable[[bytes, int], list[str]]]()
 
     def __init__(
         self,
@@ -254,6 +256,7 @@ class MasterPatientIndex:
                 link = replace(link, merge_height=self._context.ledger.head.height)
         if is_local and grade == "distinct":
             await self._end_shared_restrictions(chart, other)
+            await self._report_taken_back(chart, other)
         await self._store_link(chart, link)
         if is_local and grade != "ended":
             for source, target in ((chart, other), (other, chart)):
@@ -266,6 +269,19 @@ class MasterPatientIndex:
                     await self._store_link(merged, link)
                 elif grade == "match" and merged != other and may_inherit_match(before):
                     await self._store_link(merged, replace(link, by=BY_MERGE))
+
+    async def _report_taken_back(self, chart: bytes, other: bytes) -> None:
+        """Before two merged charts part, tell the desk what the messages of one have changed in any of their group."""
+        link = (await in_thread(self.relations.relations, chart)).link_to(other)
+        if link is None or not (link.merge_height or link.grade == "match"):
+            return
+        for each in dict.fromkeys((chart, other, *await in_thread(merged_group, self.relations, chart))):
+            own, theirs = [
+                await in_thread(self.store.mrns_of, one) for one in (each, chart if each == other else other)
+            ]
+            if own and theirs and (records := await in_thread(self.find_taken_back, each, link.merge_height)):
+                review = mpi.MrnReview("taken_back", theirs[0], tuple(records))
+                await self.apply(mpi.MrnReviewChanged(own[0], review, is_open=True))
 
     async def _end_shared_restrictions(self, chart: bytes, other: bytes) -> None:
         one, two = [await in_thread(self.store.mrns_of, each) for each in (chart, other)]

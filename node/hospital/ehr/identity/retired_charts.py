@@ -5,22 +5,21 @@ retired chart. That chart gets the original's retractions. The reverse would los
 surviving MRN, and then deletes under the retired one.
 
 A file's job may run late, or again. So a file counts only against what was stored before it, and not if it is known to
-be older than the merge. ADT messages and allergies take nothing back: they have no order number, so after a wrong merge
-they would change a stranger's facts.
+be older than the merge.
+
+After a wrong merge, these retractions have changed a stranger's facts. Only the sender knows which patient each message
+meant, so they stay when the merge is undone. The desk gets the list, and readers a gap until it is done.
 """
 
-import dataclasses
 import math
 from collections.abc import Sequence
 
 from node.formats.conversion.facts import Conversion
 from node.formats.conversion.originals import convert_cda_or_hl7v2
-from node.formats.conversion.same_fact import ALLERGY
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.member.threads import in_thread
 from node.hospital.people.merged_charts import list_merged_charts
 from node.hospital.records.derivation.cache import ConversionCache
-from node.hospital.records.derivation.first_reports import takes_nothing_back
 from node.hospital.records.derivation.plan import UNREADABLE
 from node.hospital.records.derivation.planning.workspace import PlanningWorkspace
 from node.hospital.records.derivation.retractor import Arrival, FactRetractor
@@ -36,6 +35,7 @@ class RetiredChartRetractor:
         self._components = components
         self._index = index
         self._retractor = FactRetractor(components)
+        index.find_taken_back = self._retractor.find_retracted
 
     async def follow_original(self, version: bytes) -> None:
         """Apply what a stored original takes back, unless the feed has."""
@@ -51,7 +51,7 @@ class RetiredChartRetractor:
         await self._retract(Arrival(survivor, self._components.ledger.head.height + 1), conversions, IMPORT)
 
     async def _retract(self, arrival: Arrival, conversions: Sequence[Conversion], system: str) -> None:
-        retracting = [_without_allergies(each) for each in conversions if may_take_back(each)]
+        retracting = [*filter(may_take_back, conversions)]
         if not retracting:
             return
         for chart in await in_thread(self._find_retired, arrival, reads_only=True):
@@ -95,10 +95,4 @@ class RetiredChartRetractor:
 
 def may_take_back(conversion: Conversion) -> bool:
     """Tell whether a message or a document can change a retired chart."""
-    is_current = conversion.format in ("ccda", "hl7v2") and not conversion.is_superseded
-    return is_current and conversion.message_type != "ADT" and not takes_nothing_back(conversion)
-
-
-def _without_allergies(conversion: Conversion) -> Conversion:
-    facts = [fact for fact in conversion.facts if all(each.type != ALLERGY for each in (fact, *fact.quotes))]
-    return dataclasses.replace(conversion, facts=facts)
+    return conversion.format in ("ccda", "hl7v2") and not conversion.is_superseded

@@ -11,11 +11,12 @@ from contextlib import suppress
 from itertools import takewhile
 from typing import NamedTuple
 
-from node.formats.conversion.facts import Conversion, OrderEvent
+from node.formats.conversion.facts import ClinicalFact, ClinicalFactStatus, Conversion, OrderEvent
 from node.formats.conversion.originals import convert_cda_or_hl7v2, possible_former_names
 from node.formats.conversion.retractions import Retraction, find_retractions, name_facts
 from node.hospital.member.threads import in_thread
 from node.hospital.records.derivation.converter import RecordConverter
+from node.hospital.records.derivation.first_reports import takes_nothing_back
 from node.hospital.records.derivation.order_status import decode_order_event, digest_order_numbers
 from node.hospital.records.derivation.plan import UNREADABLE, digest_sender, fact_id_scope
 from node.hospital.records.derivation.planning.workspace import find_histories
@@ -30,6 +31,7 @@ from node.hospital.records.store.derivation_table import (
     read_row_unless_damaged,
 )
 from node.hospital.vault.lru_cache import BoundedCache
+from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_versions, require_record
 
 _CHARTS_MAX = 4096
@@ -40,6 +42,11 @@ class Arrival(NamedTuple):
 
     survivor: bytes
     height: int
+
+
+def _is_preliminary(fact: ClinicalFact) -> bool:
+    """An excerpt has the stage of the result that it quotes."""
+    return any(each.stage == ClinicalFactStatus.PRELIMINARY for each in (fact, *fact.quotes))
 
 
 class FactRetractor:
@@ -59,6 +66,26 @@ class FactRetractor:
             originals = await in_thread(self._store_retractions, withheld, chart, system, arrival)
         for original in originals:
             await RecordConverter(self._components).convert(original)
+
+    def find_retracted(self, chart: bytes, height: int) -> list[str]:
+        """Return the records of a chart that have a retraction, and have changed after a height. This blocks."""
+        state = self._components.ledger.state
+        versions = iter_chart_versions(state, chart)
+        originals = (
+            each
+            for each in versions
+            if ConversionRoleFlags.ORIGINAL in self._table.role_of(require_record(state, each))
+        )
+        rows = (read_row_unless_damaged(self._table.find_original, each) for each in originals)
+        if not (facts := {each.fact for row in rows if row for each in row.retractions}):
+            return []
+        records = IngestRecordLookup(self._components.fact_store, chart)
+
+        def has_changed(record: str) -> bool:
+            entry = RECORDS.get(state, records.ids(record)[-1])
+            return entry is None or entry.height > height  # Without an entry, that version is still pending.
+
+        return sorted(filter(has_changed, {*map(records.named, facts)} - {""}))
 
     async def _convert_waiting(self, chart: bytes) -> None:
         newest = next(iter_chart_versions(self._components.ledger.state, chart), b"")
@@ -138,6 +165,9 @@ class FactRetractor:
             for each in find_retractions(stored, withheld, scope):
                 order = facts[each.fact].order
                 if survivors_scope and order and self._means_other_order(withheld, order, survivors_scope):
+                    continue
+                # An order's number may count per patient. So a result that corrects nothing leaves a final one alone.
+                if survivors_scope and takes_nothing_back(withheld) and not _is_preliminary(facts[each.fact]):
                     continue
                 names = (each.fact, *possible_former_names(facts[each.fact], stored, scope))
                 if next(filter(None, map(self._original_of, names)), None) == version:

@@ -25,6 +25,8 @@ import { numberOf } from './desk_rules.js';
 const WORKLIST = `${FILES}/worklist`;
 /** @type {Record<string, string[]>} The columns of the kinds that do not compare two hospitals' entries. */
 const HEADS = { overlay: ['before', 'reported'], message: ['before', 'reported'], guardian_ground: ['patient', 'guardian'] };
+/** @type {Record<string, string>} The kinds whose records were not withdrawn. */
+const RECORDS_WORDS = { scan: 'worklist.scans', taken_back: 'worklist.records.taken_back' };
 // A task may be on the page twice, so its id cannot name its question.
 let questions = 0;
 
@@ -112,7 +114,7 @@ function taskCard(here, task, tasks, decide) {
     ${place && rivals.length > 1 ? html`<p>${words('worklist.rivals', { place, total: rivals.length, hospital: here.names.hospital(task.second?.member) })}</p>` : omitted}
     ${task.second || task.first.number ? sideBySide(here, task, [task.first, ...task.second ? [task.second] : []]) : html`<p class="ids">${task.first.patient}</p>`}
     ${traitsLine('worklist.agrees', task.agrees)} ${traitsLine('worklist.differs', task.differs)}
-    ${task.records.length ? html`<p class="ids">${words(task.kind === 'scan' ? 'worklist.scans' : 'worklist.records', { records: task.records.join(', ') })}</p>` : omitted}
+    ${task.records.length ? html`<p class="ids">${words(RECORDS_WORDS[task.kind] ?? 'worklist.records', { records: task.records.join(', ') })}</p>` : omitted}
     ${task.code ? html`<div class="row"><button class="main show-letter" @click=${() => showLetter(here, task)}>${words('activation.show')}</button></div>` : omitted}
     ${task.unassigned ? assignmentForm(task, decide) : decisionButtons(here, task, decide)}
   </article>`;
