@@ -13,6 +13,7 @@
   ``file_check_schedule`` chooses the files to read. ``token_watch`` monitors a hardware token.
 * ``disk_space``: the free space of each disk, and its condition.
 * ``machine_checks``, ``machine_watch``: the checks that a node shares with ``doctor``.
+  ``program_files`` notices that its program was replaced.
 * ``settings_watch``, ``admin_log``, ``membership_log``: report changed settings, commands, and changes of the members.
 * ``scheduled_backups``, ``at_rest``: make backups, and encrypt files of older releases.
 * ``journal``: runs the journal of private writes, and tells the members when it falls behind.

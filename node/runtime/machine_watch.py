@@ -18,9 +18,9 @@ from node.runtime.machine_checks import (
     check_announced_addresses,
     check_machine,
     check_mail_server,
-    check_release,
     check_variables,
 )
+from node.runtime.program_files import RUNNING_PROGRAM
 from node.runtime.wiring import NodeComponents, wall_ms
 from node.settings.home import Home
 
@@ -71,7 +71,7 @@ class MachineMonitor:
     def _check_machine(self) -> Iterator[DiagnosticFinding]:
         try:
             yield from check_machine(self._home, self._node.config, asks_provider=False)
-            yield from check_release(self._node.replica.programs.own.release)
+            yield from RUNNING_PROGRAM.check()
             yield from check_variables(os.environ)
             yield from check_announced_addresses(self._home, self._node.config, self._node.address_book.advertised)
             yield from self._check_store()
