@@ -261,7 +261,7 @@ async def test_what_is_taken_back_under_the_surviving_mrn_also_changes_the_merge
             ("Cl", "99 preliminary"),
             ("Kiwi", ""),
             ("Latex", ""),
-            ("Latex", ""),
+            ("Latex", "outdated"),
             ("Mg", "0.9 final"),
             ("Mg", "0.9 final"),
             ("Ramipril", "active"),
