@@ -14,7 +14,7 @@ from node.hospital.records.derivation.plan import UNREADABLE
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.classification import propagate_labels
 from node.hospital.records.ingest.executor import COMMIT_S, IngestExecutor
-from node.hospital.records.ingest.planner import IngestError, plan_label_propagation, with_labels
+from node.hospital.records.ingest.planner import IngestError, IngestErrorKind, plan_label_propagation, with_labels
 from node.hospital.records.ingest.request import IngestComponents
 from node.hospital.records.ingest.uploads import RecordMetadata, UploadError, causes_of_doubt
 from node.hospital.records.labels.service import LabelKeyUnavailableError
@@ -31,6 +31,16 @@ def find_unlabelled(components: IngestComponents, version: bytes) -> Iterator[by
         yield version
 
 
+def find_messages_of_labelled_stay(components: IngestComponents, version: bytes) -> Iterator[bytes]:
+    """Yield the originals of a labelled stay, which tell on which wards it was. This blocks."""
+    entry = require_record(components.ledger.state, version)
+    table = components.held.derivations
+    if ConversionRoleFlags.DERIVED in table.role_of(entry) and components.held.labels_of(entry) - NOT_STRICT:
+        name = table.name_of(version)
+        if name.startswith("Encounter/") and (history := table.find_history(name)):
+            yield from (each.original for each in history.statements if each.is_current)
+
+
 def find_labelled_allergies(components: IngestComponents, version: bytes) -> Iterator[bytes]:
     """Yield a labelled original with allergies, which may lack their stand-in. This blocks."""
     entry = require_record(components.ledger.state, version)
@@ -45,23 +55,15 @@ async def add_missing_labels(components: IngestComponents, first: bytes) -> bool
     state = components.ledger.state
     name = IdKind.RECORD.id(first)
     newest = load_versions(state, first)[-1]
-    executor = IngestExecutor(components)
     try:
         if (missing := await in_thread(_find_missing, components, newest)) is None:
             return True
-        async with components.patient_locks.wait(missing.patient):
-            chart = await in_thread(IngestRecordLookup, components.fact_store, missing.patient)
-            # A version that is still pending may have another content, and has today's labels.
-            made = await executor.register_again(chart, name, missing) if chart.ids(name)[-1] == newest else None
-            if made is None or not made[0].transaction:
-                return True
-            ledger = components.ledger
-            if refusal := await await_acceptance_or_refusal(ledger, components.commits, made[0].transaction, COMMIT_S):
-                log.error("record %s keeps its labels: the ledger has refused a new version (%s)", name, refusal[0])
-                return not refusal[0].startswith("tx.")
-            chart = await in_thread(IngestRecordLookup, components.fact_store, missing.patient)
-            await executor.execute(await in_thread(plan_label_propagation, chart, name))
+        if await register_with_labels(components, newest, missing) is None:
+            return True  # A version that is still pending has today's labels.
         await in_thread(_find_missing, components, load_versions(state, first)[-1])  # This ends its doubts.
+    except _LabelsRefusedError as error:
+        log.error("record %s keeps its labels: the ledger has refused a new version (%s)", name, error.code)
+        return not error.code.startswith("tx.")
     except UNREADABLE as error:
         log.error("record %s keeps its labels; see caretrace vault verify: %s", name, error)
     except (IngestError, UploadError, LabelKeyUnavailableError) as error:
@@ -70,6 +72,29 @@ async def add_missing_labels(components: IngestComponents, first: bytes) -> bool
     else:
         log.warning("record %s has further labels now; its readers so far: caretrace audit record %s", name, name)
     return True
+
+
+class _LabelsRefusedError(IngestError):
+    """The ledger has refused the version with further labels, or has not committed it in time."""
+
+
+async def register_with_labels(components: IngestComponents, newest: bytes, about: RecordMetadata) -> bytes | None:
+    """Register a content again with further labels or categories, and pass them on. Return the new version.
+
+    Return None if the record is erased, or a pending version may have another content.
+    """
+    name = components.fact_store.first_of(newest)
+    executor = IngestExecutor(components)
+    async with components.patient_locks.wait(about.patient):
+        chart = await in_thread(IngestRecordLookup, components.fact_store, about.patient)
+        made = await executor.register_again(chart, name, about) if chart.ids(name)[-1] == newest else None
+        if made is None or not (transaction := made[0].transaction):
+            return None
+        if refusal := await await_acceptance_or_refusal(components.ledger, components.commits, transaction, COMMIT_S):
+            raise _LabelsRefusedError(IngestErrorKind.CONFLICT, refusal[0], "the ledger has not taken the labels")
+        chart = await in_thread(IngestRecordLookup, components.fact_store, about.patient)
+        await executor.execute(await in_thread(plan_label_propagation, chart, name))
+    return made[0].record
 
 
 def _find_missing(components: IngestComponents, version: bytes) -> RecordMetadata | None:

@@ -16,7 +16,12 @@ from node.hospital.records.derivation.overwritten import find_overwritten, resto
 from node.hospital.records.derivation.planning.naming import find_reworded_procedure
 from node.hospital.records.derivation.planning.other_times import find_stored_orphans
 from node.hospital.records.derivation.planning.twin_corrections import find_stored_twins
-from node.hospital.records.derivation.stored_labels import add_missing_labels, find_labelled_allergies, find_unlabelled
+from node.hospital.records.derivation.stored_labels import (
+    add_missing_labels,
+    find_labelled_allergies,
+    find_messages_of_labelled_stay,
+    find_unlabelled,
+)
 from node.hospital.records.derivation.stored_links import find_stored_links, remove_stored_links
 from node.hospital.records.ingest.planner import IngestError
 from node.hospital.records.ingest.request import IngestComponents
@@ -38,6 +43,7 @@ RULES: tuple[UpgradeRule, ...] = (
     find_stored_orphans,
     find_reworded_procedure,
     find_labelled_allergies,
+    find_messages_of_labelled_stay,
     _find_converted_with_settings,
     find_unlabelled,
     find_overwritten,
