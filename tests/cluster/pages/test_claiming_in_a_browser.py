@@ -160,6 +160,38 @@ def add_a_child(desk: Browser) -> None:
     desk.see("#appointed", "Pia Meyer acts for Kim Meyer until March 1, 2038")
 
 
+def test_an_adult_dependant_needs_a_legal_ground_and_her_lists_may_be_incomplete(town: RunningNetwork) -> None:
+    ask(town, "patient name 4710 --given Pia --family Meyer --born 3.4.1990 --patient pia")
+    north = next(node["pages"] for node in town.ask("testnet", "status")["nodes"] if node["name"] == "north")
+    with browsing() as phone, staff_pages(town, "north") as desk:
+        desk.press("nav a", "Registration")
+        search(desk, "Pia Meyer", "3.4.1990")
+        desk.press(".person", "Has an account")
+        desk.press("#add-child")
+        add_person(desk, "Rita Meyer", "4.3.1958", "4760", "#find-child")
+        assert "birth certificate" not in desk.see("#parent", "power of attorney")
+        desk.press("#parent .choice", "A form that the patient has signed")
+        desk.write("#parent [name=by]", "Carla Roth")
+        desk.run("document.querySelector('#parent [name=until]').value = '2060-01-01'")
+        check(desk)
+        desk.press("#appoint")
+        desk.see("#appointed", "Pia Meyer acts for Rita Meyer")
+        checked = ask(town, "patient checks 4760")
+        assert [each["evidence"] for each in checked["checks"]] == ["signed-form"]
+        town.add_record(checked["patient"])
+
+        phone.resize(*PHONE)
+        sign_in(phone, north, town, "pia")
+        phone.press("#family summary", "Pia Meyer")
+        phone.press("#family button", "Rita Meyer")
+        phone.see("#acts", "Rita Meyer")
+        phone.press("nav a", "Records")
+        phone.press("[data-group=sections] a", "Medicines")
+        phone.see("[data-section=medicines]")
+        phone.see("#for-another", "These lists may be incomplete")
+        check(phone)
+
+
 def test_the_desk_corrects_a_number_and_notes_an_objection(town: RunningNetwork) -> None:
     with staff_pages(town, "north") as desk:
         desk.press("nav a", "Registration")
