@@ -17,9 +17,10 @@ A command gets its session from ``options``, calls the library (``caretrace.clie
 * Research: ``encrypted_research`` has a patient's choices.
 * Staff with several DIDs: ``staff_links``; after a change of the login provider, ``account_changes`` and
   ``account_table``.
-* A node on this machine: ``home``, ``running``, ``service``, ``lifecycle``, ``local_gateway``, ``gateway_command``,
-  ``environment``, ``settings_file``, ``session``, ``dependencies``. ``preflight`` checks what a command would break,
-  and ``admin_events`` logs the ``admin_commands``. ``ledger_archiving`` and ``backup_bucket`` belong to backups.
+* A node on this machine: ``home``, ``running``, ``service``, ``systemd``, ``lifecycle``, ``local_gateway``,
+  ``gateway_command``, ``environment``, ``settings_file``, ``session``, ``dependencies``. ``preflight`` checks what a
+  command would break, and ``admin_events`` logs the ``admin_commands``. ``ledger_archiving`` and ``backup_bucket``
+  belong to backups.
 * A network: ``founding``, ``voting``, and ``sharing``, which sets up sharing for treatment.
 
 ``verifier_files`` saves ``offline/``, the verifiers that need no node, and ``trail_lines`` belongs to them.

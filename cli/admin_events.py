@@ -10,22 +10,19 @@ import click
 from click.core import ParameterSource
 
 from caretrace.client.errors import CareTraceError
-from caretrace.client.session import Session
 from caretrace.keys.private_file import user_name_of_uid
 from caretrace.paths import exists, glob
 from cli.command import CommandResult, TerminalFeedback
 from cli.home import run_as_home_owner
 from cli.local_gateway import LocalGateway
-from cli.passphrases import CliPassphraseSource
 from cli.service import home_and_service
-from cli.session import home_of_node, resolve_home
+from cli.session import place_for_home, resolve_home
 from cli.testnet_defaults import locator_of_command
 from node.settings.changes import AdminChange, compare_fingerprints, fingerprint_settings, save_admin_change
 from node.settings.config import ConfigError
 from node.settings.home import Home
 
-_FOR_THE_SERVICE = ("found online", "join", "setup")
-"""For root, the default home of these commands is that of the installed service."""
+_CREATING = ("found online", "init", "join", "restore")
 # What /proc/self/loginuid has for a process that no login has started.
 _NO_LOGIN_UID = (1 << 32) - 1
 
@@ -56,12 +53,8 @@ def _find_home(ctx: click.Context, command: str) -> Home | None:
     # The command itself reports options that are wrong.
     with suppress(CareTraceError, OSError):
         if "node_home" in options:
-            locator = locator_of_command(ctx)
-            session = Session(locator, CliPassphraseSource(), TerminalFeedback(), options["timeout_s"], waits=True)
-            return home_of_node(session)
-        if command in _FOR_THE_SERVICE:
-            return home_and_service(options["home"])[0]
-        return resolve_home(options["home"])
+            return Home(locator_of_command(ctx).node_home().home)
+        return place_for_home(options["home"]) if command in _CREATING else resolve_home(options["home"])
     return None
 
 

@@ -11,7 +11,8 @@ from cli.home import format_home_option, running_pid
 from cli.local_gateway import LocalGateway
 from cli.preflight import fetch_local_status
 from cli.running import last_node_failure
-from cli.service import BackgroundProcess, SystemdService, home_and_service, is_in_container
+from cli.service import BackgroundProcess, home_and_service, is_in_container
+from cli.systemd import SystemdService
 from node.settings.home import Home, load_config
 
 START_S = 60.0

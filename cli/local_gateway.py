@@ -36,8 +36,9 @@ from cli.gateway_command import (
     without_settings,
 )
 from cli.prompts import print_status
-from cli.service import GATEWAY, BackgroundProcess, SystemdService, find_installed_service
+from cli.service import BackgroundProcess
 from cli.settings_file import with_settings, write_if_changed
+from cli.systemd import GATEWAY, SystemdService, find_installed_service
 from node.settings.addresses import is_port_open
 from node.settings.config import parse_host_port
 from node.settings.gateway_config import FILE_VARIABLE, GATEWAY_PREFIX, GatewayConfig, parse_gateway_config

@@ -19,7 +19,8 @@ from cli.command import CommandResult
 from cli.environment import warn_of_unknown_variables
 from cli.home import refuse_root_in_others_home, start_with_pid_file
 from cli.passphrases import CliPassphraseSource
-from cli.service import SystemdService, node_passphrases, stored_passphrase_files
+from cli.service import node_passphrases, stored_passphrase_files
+from cli.systemd import SystemdService
 from node.settings.home import Home, load_config, load_http_certificate
 from node.settings.membership import (
     check_membership,

@@ -2,20 +2,28 @@
 
 import os
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 from typing import override
 
-from caretrace.client.locator import NodeAndWalletLocator, default_node_home, path_from_environment, pid_holding_lock
+from caretrace.client.http import NodeUrl
+from caretrace.client.locator import LocalNode, NodeAndWalletLocator, default_node_home, pid_holding_lock
 from caretrace.client.session import Session
 from cli.command import TerminalFeedback
 from node.settings.config import Config, ConfigError
 from node.settings.home import Home, load_config
 from node.settings.running import RunningSettings, load_running_settings
+lazy from cli.systemd import NODE, find_installed_service
 
 
 def resolve_home(option: Path | None) -> Home:
-    """Return the home that an operator's command works on: ``--home``, ``$CARETRACE_HOME``, ``~/.caretrace``."""
-    return Home(option or path_from_environment("CARETRACE_HOME") or default_node_home())
+    """Return the home of the node that is meant, for a command that has ``--home`` and no session."""
+    return Home(CliNodeLocator(home_option=option).node_home().home)
+
+
+def place_for_home(option: Path | None) -> Home:
+    """Return the home that a command creates or restores."""
+    return Home(CliNodeLocator(home_option=option).place_for_home)
 
 
 def home_of_node(session: Session) -> Home:
@@ -67,20 +75,22 @@ class CliNodeLocator(NodeAndWalletLocator):
     default_node: str | None = None
     """The node of the test network that stands in for a missing ``--node``."""
 
-    @property
-    def names_a_node(self) -> bool:
-        """Whether an option or a variable names the node."""
-        return self._home_named
+    @override
+    @cached_property
+    def _usual_homes(self) -> tuple[Path, ...]:
+        """For root, the home of the installed service comes first."""
+        service = find_installed_service(NODE) if os.geteuid() == 0 else None
+        return tuple(filter(None, (service and service.home, default_node_home())))
 
     @override
-    def node_home(self, wallet_home: Path | None = None) -> tuple[str, Path]:
-        """Return the node's name and its home; ``wallet_home`` is the wallet's home node."""
-        usual_name, usual_home = super().node_home(wallet_home)
-        home = self._home_of(self.default_node) if self.default_node else usual_home
+    def choose_node(self) -> LocalNode | NodeUrl:
+        """Return the node that is meant, or on a test network that of the command's person."""
+        usual = super().choose_node()
+        if self.default_node is None or isinstance(usual, NodeUrl):
+            return usual
+        home = self._home_of(self.default_node)
         # The wallet caches what it needs to sign offline under the node's name, so that must not change.
-        if self.default_node is None or home.resolve() == usual_home.resolve():
-            return usual_name, usual_home
-        return self.default_node, home
+        return usual if home.resolve() == usual.home.resolve() else LocalNode(self.default_node, home)
 
     @override
     def socket_of(self, home: Path) -> Path:

@@ -13,6 +13,7 @@ import tomllib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from secrets import token_hex
 from typing import Any
@@ -29,7 +30,9 @@ from caretrace.client.http import NodeClient
 from caretrace.client.locator import (
     DAMAGED_HINT,
     TESTNET_FILE,
+    TESTNET_FOLDER,
     find_added_homes,
+    find_testnet_folder,
     path_from_environment,
     pid_holding_lock,
 )
@@ -67,17 +70,12 @@ _SOON_LASTING = ("refuse its key", "which these members do not support")
 _MOMENT_S = 10.0
 _OTHERS_S = 5.0
 _REQUEST_S = 30.0
-_DEFAULT_FOLDER = Path("caretrace-testnet")
 
-testnet_folder = click.option(
-    "--dir",
-    "folder",
-    type=FOLDER,
-    envvar="CARETRACE_TESTNET",
-    default=_DEFAULT_FOLDER,
-    show_default=True,
-    help="The network's folder.",
+_folder_option = partial(click.option, "--dir", "folder", type=FOLDER, envvar="CARETRACE_TESTNET")
+testnet_folder = _folder_option(
+    default=find_testnet_folder, help=f"The network's folder.  [{TESTNET_FOLDER}, here or above]"
 )
+new_testnet_folder = _folder_option(default=TESTNET_FOLDER, show_default=True, help="The network's folder.")
 
 
 class ClusterError(CareTraceError):
@@ -151,7 +149,7 @@ class Cluster:
     @property
     def dir_option(self) -> str:
         """What a suggested command needs at its end to find this network."""
-        found = path_from_environment("CARETRACE_TESTNET") or _DEFAULT_FOLDER
+        found = path_from_environment("CARETRACE_TESTNET") or find_testnet_folder()
         return "" if found.resolve() == self.folder else f" --dir {shlex.quote(str(self.folder))}"
 
     @property

@@ -68,7 +68,7 @@ def filled(folder: Path, count: int) -> Cluster:
     """Return a stopped network of one node with so many transactions; it is made unless the folder has one."""
     if (folder / TESTNET_FILE).exists():
         return load_cluster(folder)
-    cluster = create_or_start_network(folder, 1, "pbft", None, _tell, allow_fewer=True)
+    cluster = create_or_start_network(folder, 1, "pbft", None, _tell)
     stop_network(cluster)
     if count:
         home = cluster.places[0].home

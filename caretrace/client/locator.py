@@ -1,4 +1,16 @@
-"""Finds the node and the wallet from what the user gave, the environment, and the test network in this folder."""
+"""Finds the node and the wallet from what the user gave, the environment, and what is on this machine.
+
+``NodeAndWalletLocator.choose_node`` is the only place that chooses a node, for all commands and the library.
+The *own home* is that of the node which this account runs: ``~/.caretrace``.
+
+* What the user names comes first: a node, then a wallet or a test network.
+* The own home comes before what is only left over: a stopped test network, and the default wallet's home node.
+* A running test network and an own home are both likely, and each mistake does harm. So the user is asked.
+* The default wallet belongs to its first network. A home of another network gets a wallet beside it.
+
+Example: Olga has rehearsed with a trial network, and has then founded the real one in ``~/.caretrace``. ``stop`` and
+``health`` both mean that node, and neither uses the keys and the outbox of the trial.
+"""
 
 import fcntl
 import os
@@ -8,6 +20,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property, partial
 from pathlib import Path
+from typing import NamedTuple
 lazy import tomllib
 
 import msgspec
@@ -15,9 +28,12 @@ import msgspec
 from caretrace.client.code_names import member_named
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import NodeClient, NodeUrl, parse_node_url
+from caretrace.client.wallet import Wallet
 from caretrace.paths import glob, is_dir
+from caretrace.protocol.genesis import GenesisError, load_file
 
 TESTNET_FILE = "testnet.json"
+TESTNET_FOLDER = Path("caretrace-testnet")
 _TESTNET_BYTES_MAX = 1 << 20
 DAMAGED_HINT = "stop each node (caretrace stop --home DIR), then remove the folder"
 
@@ -45,15 +61,22 @@ class Testnet:
     homes: dict[str, Path]
     wallet: Path
 
+    @property
+    def is_running(self) -> bool:
+        """Whether any of its nodes runs."""
+        return any(pid_holding_lock(_pid_file(home)) for home in self.homes.values())
+
+
+class LocalNode(NamedTuple):
+    """A node on this machine: its name in messages, and its home."""
+
+    name: str
+    home: Path
+
 
 @dataclass(frozen=True)
 class NodeAndWalletLocator:
-    """Finds the node and the wallet, when they are needed, from what the user gave.
-
-    The node: ``--home`` or ``--node``, ``$CARETRACE_NODE``, ``$CARETRACE_HOME``, the wallet's home node, the first node
-    of the test network here, ``~/.caretrace``. The wallet: ``--wallet``, ``$CARETRACE_WALLET``, the test network's if
-    its node or no node at all is named, ``~/.caretrace-wallet``.
-    """
+    """Finds the node and the wallet, when they are needed, from what the user gave."""
 
     node_option: str | None = None
     home_option: Path | None = None
@@ -71,11 +94,64 @@ class NodeAndWalletLocator:
         )
         return [f"{name} {shlex.quote(str(value))}" for name, value in given if value]
 
+    def choose_node(self) -> LocalNode | NodeUrl:
+        """Return the node that is meant.
+
+        Raises:
+            CareTraceError: what the user has named does not exist, or two nodes are equally likely.
+        """
+        if named := self._node_named:
+            return parse_node_url(named) or LocalNode(named, self._home_of(named))
+        if home := self._home_named:
+            return _node_in(home)
+        if self._wallet_named and (remembered := _home_node_of(self._wallet_named)):
+            return remembered
+        if testnet := self._testnet_in_use:
+            if self._own_home and not self._testnet_named:
+                detail = f"both the test network in {testnet.folder} and the node in {self._own_home} may be meant"
+                own, test = (shlex.quote(str(each.absolute())) for each in (self._own_home, testnet.folder))
+                raise usage_error(detail, f"add --home {own}, or for the other: export CARETRACE_TESTNET={test}")
+            return _home_node_of(self._usual_wallet) or LocalNode(*next(iter(testnet.homes.items())))
+        if self._own_home:
+            return _node_in(self._own_home)
+        return _home_node_of(self._usual_wallet) or _node_in(self.place_for_home)
+
+    def node_home(self) -> LocalNode:
+        """Return the node that is meant, for work that needs its home.
+
+        Raises:
+            CareTraceError: as for ``choose_node``, or the node is on another machine.
+        """
+        node = self.choose_node()
+        if isinstance(node, NodeUrl):
+            hint = "run it on the node's machine, with --home and the node's home folder"
+            raise usage_error("this command requires the node's home folder on this computer", hint)
+        return node
+
+    @property
+    def place_for_home(self) -> Path:
+        """Where this account's node has its home, or gets it. A test network or a wallet never decides that."""
+        return self._home_named or self._usual_homes[0]
+
+    @cached_property
+    def wallet(self) -> Path:
+        """The wallet's folder: ``--wallet``, ``$CARETRACE_WALLET``, the test network's, or ``~/.caretrace-wallet``."""
+        usual = self._usual_wallet
+        if self._wallet_named or usual != _default_wallet():
+            return usual
+        # Whoever needs the node, its genesis or the wallet's network reports what is wrong with them.
+        with suppress(CareTraceError, GenesisError, OSError):
+            if pin := Wallet(usual).pin():
+                genesis = (self.node_home().home / "genesis.json").read_bytes()
+                if genesis != pin.genesis.encode() and (chain_id := load_file(genesis).chain_id.hex()) != pin.chain_id:
+                    return usual.with_name(f"{usual.name}-{chain_id[:16]}")
+        return usual
+
     @cached_property
     def testnet(self) -> Testnet | None:
-        """The test network in this folder, if there is one."""
-        named = self.folder_option or path_from_environment("CARETRACE_TESTNET")
-        folder = named or Path("caretrace-testnet")
+        """The test network that is named, or else the one in this folder or above it."""
+        named = self._testnet_named
+        folder = named or find_testnet_folder()
         try:
             data = (folder / TESTNET_FILE).read_bytes()
         except PermissionError:
@@ -89,51 +165,57 @@ class NodeAndWalletLocator:
             return None
         return _read_testnet(folder, data)
 
+    @property
+    def names_a_node(self) -> bool:
+        """Whether an option or a variable names the node."""
+        return bool(self._node_named or self._home_named)
+
     @cached_property
     def _node_named(self) -> str | None:
         if self.node_option and self.home_option:
             raise usage_error("use either --node or --home")
         return self.node_option or (None if self.home_option else os.environ.get("CARETRACE_NODE"))
 
-    def address(self, wallet_home: str = "") -> NodeUrl | None:
-        """Return the node's network address; None if it is on this machine. ``wallet_home``: the wallet's own node."""
-        named = self._node_named
-        if named is None and not self._home_named:
-            named = wallet_home
-        return parse_node_url(named) if named else None
-
-    @cached_property
-    def wallet(self) -> Path:
-        """The wallet's folder."""
-        named = self.wallet_option or path_from_environment("CARETRACE_WALLET")
-        if named:
-            return named
-        # In this order, because a home or an address needs no test network, whatever the environment names.
-        if (self._in_testnet(self._node_named) or not self._home_named) and self.testnet:
-            return self.testnet.wallet
-        return Path("~/.caretrace-wallet").expanduser()
+    @property
+    def _home_named(self) -> Path | None:
+        return self.home_option or path_from_environment("CARETRACE_HOME")
 
     @property
-    def _home_named(self) -> bool:
-        return bool(self._node_named or self.home_option or os.environ.get("CARETRACE_HOME"))
+    def _wallet_named(self) -> Path | None:
+        return self.wallet_option or path_from_environment("CARETRACE_WALLET")
+
+    @property
+    def _testnet_named(self) -> Path | None:
+        return self.folder_option or path_from_environment("CARETRACE_TESTNET")
+
+    @cached_property
+    def _usual_homes(self) -> tuple[Path, ...]:
+        return (default_node_home(),)
+
+    @property
+    def _own_home(self) -> Path | None:
+        return next((home for home in self._usual_homes if os.path.exists(home / "config.toml")), None)
+
+    @cached_property
+    def _testnet_in_use(self) -> Testnet | None:
+        is_left_over = self.testnet and not self._testnet_named and self._own_home and not self.testnet.is_running
+        return None if is_left_over else self.testnet
+
+    @property
+    def _usual_wallet(self) -> Path:
+        if self._wallet_named:
+            return self._wallet_named
+        # In this order, because a home or an address needs no test network, whatever the environment names.
+        if self._in_testnet(self._node_named) and self.testnet:
+            return self.testnet.wallet
+        if not self.names_a_node and self._testnet_in_use:
+            return self._testnet_in_use.wallet
+        return _default_wallet()
 
     def _in_testnet(self, name: str | None) -> bool:
         if name is None or _is_path_or_address(name):
             return False
         return self.testnet is not None and member_named(name) in self.testnet.homes
-
-    def node_home(self, wallet_home: Path | None = None) -> tuple[str, Path]:
-        """Return the node's name and its home; ``wallet_home`` is the wallet's home node."""
-        if self._node_named and self.address():
-            hint = "run it on the node's machine, with --node and the node's home folder"
-            raise usage_error("this command requires the node's home folder on this computer", hint)
-        if self._node_named:
-            return self._node_named, self._home_of(self._node_named)
-        home = self.home_option or path_from_environment("CARETRACE_HOME") or wallet_home
-        if home is None and self.testnet:
-            return next(iter(self.testnet.homes.items()))
-        home = home or default_node_home()
-        return str(home), home
 
     def _home_of(self, name: str) -> Path:
         if _is_path_or_address(name):
@@ -150,13 +232,13 @@ class NodeAndWalletLocator:
             raise usage_error(detail, f"{hint} A member that joins later is found in {self.testnet.folder / name}")
         return self.testnet.homes[member_named(name)]
 
-    def connect(self, timeout_s: float, wallet_home: Path | None = None) -> NodeClient:
-        """Return a client for the node.
+    def connect(self, timeout_s: float) -> NodeClient:
+        """Return a client for the node, which is on this machine.
 
         Raises:
             CareTraceError: there is no such node.
         """
-        name, path = self.node_home(wallet_home)
+        name, path = self.node_home()
         if not is_dir(path):
             raise CareTraceError(
                 "node.not_reachable",
@@ -164,7 +246,7 @@ class NodeAndWalletLocator:
                 exit_code=Exit.UNREACHABLE,
                 hint="caretrace testnet up, or caretrace init, or name a node with --node or a test network with --dir",
             )
-        return NodeClient(name, self.socket_of(path), timeout_s, partial(pid_holding_lock, path / "run" / "node.pid"))
+        return NodeClient(name, self.socket_of(path), timeout_s, partial(pid_holding_lock, _pid_file(path)))
 
     def socket_of(self, home: Path) -> Path:
         """Return the operator's socket of the node in a home.
@@ -180,6 +262,39 @@ class NodeAndWalletLocator:
         except ValueError as error:
             raise CareTraceError("config.damaged", f"{path}: {error}") from None
         return (home / (os.environ.get("CARETRACE_SOCKET") or str(settings.get("socket", "run/node.sock")))).absolute()
+
+
+def _node_in(home: Path) -> LocalNode:
+    return LocalNode(str(home), home)
+
+
+def _pid_file(home: Path) -> Path:
+    return home / "run" / "node.pid"
+
+
+def _default_wallet() -> Path:
+    return Path("~/.caretrace-wallet").expanduser()
+
+
+def _home_node_of(wallet: Path) -> LocalNode | NodeUrl | None:
+    """Return the node with which a wallet was first used. One without anybody's keys has only verified there."""
+    if any(glob(wallet, "*.key")) and (pin := Wallet(wallet).pin()):
+        return parse_node_url(pin.home_node) or _node_in(Path(pin.home_node))
+    return None
+
+
+def find_testnet_folder() -> Path:
+    """Return the folder of the nearest test network, in the working folder or above; else the place for one here.
+
+    Attack: another user puts a test network into ``/tmp``, and gets the keys that are made in the folders below.
+    """
+    if not os.path.lexists(TESTNET_FOLDER):
+        # The working folder may be removed, or closed to this user.
+        with suppress(FileNotFoundError, PermissionError):
+            for folder in (parent / TESTNET_FOLDER for parent in Path.cwd().parents):
+                if os.path.isfile(folder / TESTNET_FILE) and folder.lstat().st_uid == os.geteuid():
+                    return folder
+    return TESTNET_FOLDER
 
 
 def _is_path_or_address(node: str) -> bool:

@@ -144,7 +144,7 @@ class Session:
             node = RemoteNodeClient(self._address, self._asker, self._successor, self.timeout_s)
             node.other_hospitals = self.wallet.describe_other_hospitals
         else:
-            node = self.locator.connect(self.timeout_s, self._wallet_home())
+            node = self.locator.connect(self.timeout_s)
             node.view = self.view
             node.asker_headers = self._name_asker
         node.feedback = self.feedback
@@ -172,16 +172,12 @@ class Session:
         Raises:
             CareTraceError: it is on another machine.
         """
-        return self.locator.node_home(self._wallet_home())[1]
-
-    def _wallet_home(self) -> Path | None:
-        pin = self.wallet.pin()
-        return Path(pin.home_node) if pin else None
+        return self.locator.node_home().home
 
     @cached_property
     def _address(self) -> NodeUrl | None:
-        pin = self.wallet.pin()
-        return self.locator.address(pin.home_node if pin else "")
+        node = self.locator.choose_node()
+        return node if isinstance(node, NodeUrl) else None
 
     def _asker(self) -> tuple[bytes, bytes]:
         """Return the key that signs requests over the network, and its seed."""
@@ -317,7 +313,7 @@ class Session:
         pin = self.wallet.pin()
         if pin is None:
             data = self.node.get_bytes(GENESIS_FILE.path())
-            home = self._address.url if self._address else str(self.locator.node_home(None)[1].absolute())
+            home = self._address.url if self._address else str(self.node_folder.absolute())
             pin = self.wallet.keep_pin(_verified_genesis(data).chain_id, data, home)
         genesis = _verified_genesis(pin.genesis.encode())
         if self.status.chain_id != genesis.chain_id.hex():

@@ -41,8 +41,8 @@ from cli.ledger_archiving import LedgerBackup
 from cli.options import FILE, FOLDER, INPUT_FOLDER, new_passphrase_options, passphrase_option
 from cli.passphrases import CliPassphraseSource
 from cli.progress import Progress
-from cli.service import home_and_service, node_passphrases
-from cli.session import load_config_file_or_running, resolve_home
+from cli.service import node_passphrases
+from cli.session import load_config_file_or_running, place_for_home, resolve_home
 from cli.summary import StatusMark, format_count, format_size
 from cli.times import RETENTION
 from node.hospital.backup import mirror
@@ -414,7 +414,7 @@ def verify_backup_folder(
         given = CliPassphraseSource(node_passphrase_file, "--node-passphrase-file")
 
         def open_keys(files: Sequence[KeyFile]) -> list[bytes]:
-            source = node_passphrases(home_and_service(None)[0], given, files[0])
+            source = node_passphrases(place_for_home(None), given, files[0])
             return [each["encryption"] for each in source.open_together(files, "the node's keys")[0]]
 
         identities = load_backup_key(key_file, lambda: passphrases.of(key_file.name))

@@ -31,7 +31,7 @@ from cli.layout import format_fields
 from cli.options import FILE, FOLDER, if_needed_option, new_passphrase_options
 from cli.passphrases import CliPassphraseSource
 from cli.prompts import ask_briefly, has_terminal
-from cli.session import resolve_home
+from cli.session import place_for_home
 from node.settings.config import format_multiaddr
 from node.settings.membership import load_card
 
@@ -106,7 +106,7 @@ def init_node_home(
         raise usage_error("--rejoin uses the existing organisation key: omit the options for a new one")
     if no_passphrase and organisation_passphrase_file:
         raise usage_error("use either --no-passphrase or --organisation-passphrase-file")
-    place = resolve_home(home)
+    place = place_for_home(home)
     cold = rejoin or organisation_key or Path(f"{name}-organisation.key")
     fields = {"name": name, "home": str(place.path), "card": str(place.card_file), "organisation_key": str(cold)}
     if if_needed and exists(place.config_file):

@@ -44,7 +44,7 @@ def start_node(
     The log goes to standard error. SIGTERM and SIGINT stop the node cleanly, a second one immediately. SIGHUP makes it
     read its log level, address and certificate again. All other settings need a restart.
     """
-    place = home_and_service(home)[0] if background else resolve_home(home)
+    place = resolve_home(home)
     if genesis:
         load_key_file(place.key_file)
         _place_genesis(place, genesis)
@@ -54,7 +54,7 @@ def start_node(
 
 
 def _start_in_background(home: Home, passphrase_file: Path | None, *, heals: bool) -> CommandResult:
-    _, service = home_and_service(home.path)
+    home, service = home_and_service(home.path)
     if running_pid(home) is None:
         if service is None:
             refuse_root_in_others_home(home.path)

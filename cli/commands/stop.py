@@ -16,9 +16,10 @@ from cli.home import (
 )
 from cli.options import FOLDER
 from cli.preflight import find_stop_risks, force_option, warn_or_refuse_on_risks
-from cli.service import GATEWAY, BackgroundProcess, find_installed_service, home_and_service
+from cli.service import BackgroundProcess, home_and_service
 from cli.session import resolve_home
 from cli.summary import StatusMark
+from cli.systemd import GATEWAY, find_installed_service
 from node.settings.home import Home
 
 _STOP_S = 30.0
@@ -49,8 +50,6 @@ def stop_node(home: Path | None, timeout_s: float, check: bool, with_gateway: bo
     If the ledger would halt without this node, the command refuses, unless you add --force.
     """
     place = resolve_home(home)
-    if (check or with_gateway) and not exists(place.config_file):
-        place, _ = home_and_service(home)
     pid = running_pid(place)
     if check and (pid or exists(place.config_file)):
         return _report_risks(place, pid)

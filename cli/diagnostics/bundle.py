@@ -21,8 +21,9 @@ from caretrace.client.times import rfc3339_from_ms
 from caretrace.keys.private_file import write_private
 from cli.diagnostics.redaction import HIDDEN, list_source_files, redact, redact_network_message
 from cli.preflight import fetch_local_status
-from cli.service import GATEWAY, NODE, BackgroundProcess, home_and_service
+from cli.service import BackgroundProcess, home_and_service
 from cli.session import load_config_in_force
+from cli.systemd import GATEWAY, NODE
 from node.settings.addresses import load_peer_addresses
 from node.settings.config import ConfigError
 from node.settings.home import Home

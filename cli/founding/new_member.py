@@ -3,6 +3,7 @@
 import os
 import secrets
 import time
+from contextlib import suppress
 from dataclasses import dataclass, field, fields
 from functools import update_wrapper
 from pathlib import Path
@@ -39,8 +40,9 @@ from cli.lifecycle import await_node
 from cli.options import FILE, FOLDER, Function, if_needed_option, with_options
 from cli.passphrases import CliPassphraseSource
 from cli.prompts import ask_until_valid, print_status
-from cli.service import BackgroundProcess, SystemdService, home_and_service, node_arguments, passphrase_file_of
-from cli.session import CliNodeLocator
+from cli.service import BackgroundProcess, home_and_service, node_arguments, passphrase_file_of
+from cli.session import CliNodeLocator, place_for_home
+from cli.systemd import SystemdService
 from node.settings.config import Config, format_multiaddr, is_multiaddr
 from node.settings.home import Home, load_config
 from node.settings.membership import MemberCard, load_card
@@ -174,7 +176,9 @@ class JoiningMember:
             lines.append(f"Keep a copy of {self.passphrase_file}: a restored node needs it.")
         if not is_token_uri(self.organisation_key) and exists(self.organisation_key):
             lines.append(f"Take {self.organisation_key} off this machine. It replaces all other keys.")
-        is_found = home_and_service(None)[0] == self.home
+        is_found = False
+        with suppress(CareTraceError):  # The next command would ask which node is meant.
+            is_found = home_and_service(None)[0] == self.home
         return [*lines, "Next: caretrace setup" + ("" if is_found else f" {format_home_option(self.home.path)}")]
 
 
@@ -205,7 +209,7 @@ def prepare_member_home(options: NewHospitalOptions, *, signs: bool) -> JoiningM
     Raises:
         CareTraceError: the home belongs to a network already, or differs from the options.
     """
-    home, service = home_and_service(options.home)
+    home, service = home_and_service(place_for_home(options.home).path)
     has_joined = exists(home.genesis_file)
     if has_joined and not options.if_needed:
         hint = "caretrace status. In a script that is run again, add --if-needed"

@@ -236,7 +236,7 @@ def _join_copies(files: Sequence[QuorumRecoveryFile]) -> QuorumRecoveryFile:
 
 
 def _connect(home: Home) -> NodeClient:
-    return NodeAndWalletLocator(None, home.path, None, None).connect(5.0, None)
+    return NodeAndWalletLocator(home_option=home.path).connect(5.0)
 
 
 def _fetch_status(home: Home) -> Status | None:

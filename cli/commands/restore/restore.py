@@ -36,7 +36,7 @@ from cli.preflight import force_option
 from cli.progress import Progress
 from cli.prompts import print_status
 from cli.service import node_passphrases
-from cli.session import resolve_home
+from cli.session import place_for_home
 from node.hospital.access_log.restore_time import write_restore_time
 from node.hospital.backup.backups import RestoredHome, describe_missing_rows, describe_unrecovered_rows, restore_file
 from node.hospital.backup.backups import restore_home as restore_set
@@ -128,7 +128,7 @@ def restore_from_backup(
 
     If the command is interrupted, run it again. If something is lost, it shows what, with exit code 6.
     """
-    place = resolve_home(home)
+    place = place_for_home(home)
     backups = BackupFolder(folder)
     if cold and file:
         raise usage_error("choose --file or --organisation-key")

@@ -11,8 +11,8 @@ from caretrace.keys.certificates import read_certificates
 from cli.home import run_as_home_owner
 from cli.local_gateway import LocalGateway
 from cli.prompts import print_status, prompt_user
-from cli.service import SystemdService
 from cli.settings_file import SettingPath, with_settings, write_if_changed
+from cli.systemd import SystemdService
 from node.settings.config import ENVIRONMENT_PREFIX, Config, parse_config
 from node.settings.home import Home, load_config
 

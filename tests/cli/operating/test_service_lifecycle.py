@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from caretrace.client.errors import CareTraceError
-from cli import lifecycle, running, service
+from cli import lifecycle, running, service, systemd
 from cli.commands import stop
 from cli.commands.setup import setup
 from cli.commands.setup.restarts import find_restarts
@@ -51,7 +51,7 @@ class Machine:
 def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
     monkeypatch.setenv("PATH", str(install_systemd(tmp_path)))
     made = Machine(tmp_path)
-    monkeypatch.setattr(service, "_run", lambda *words: made.typed.append(" ".join(words)))
+    monkeypatch.setattr(systemd, "_run", lambda *words: made.typed.append(" ".join(words)))
     monkeypatch.setattr(running, "check_membership", lambda *_: None)
     monkeypatch.setattr(lifecycle, "fetch_local_status", lambda _: status_with(ready=True))
     return made
@@ -106,7 +106,7 @@ def test_a_node_is_not_killed_if_systemd_would_start_it_again(machine: Machine, 
     sent = []
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     monkeypatch.setattr(os, "kill", lambda _, number: sent.append(number))
-    monkeypatch.setattr(service, "_run", Mock(side_effect=CareTraceError("service.failed", "access denied")))
+    monkeypatch.setattr(systemd, "_run", Mock(side_effect=CareTraceError("service.failed", "access denied")))
     monkeypatch.setattr(stop, "_STOP_S", 0)
 
     with lock_home(machine.home):
@@ -204,14 +204,14 @@ def test_backups_go_only_where_the_service_may_write(live: Machine) -> None:
 @pytest.mark.parametrize(
     ("unit", "own", "opens"),
     [
-        (service.GATEWAY, "", True),
-        (service.GATEWAY, "IPAddressAllow = 10.0.0.0/16", False),
-        (service.GATEWAY, "IPAddressDeny=\nIPAddressDeny=10.9.0.0/16", False),
+        (systemd.GATEWAY, "", True),
+        (systemd.GATEWAY, "IPAddressAllow = 10.0.0.0/16", False),
+        (systemd.GATEWAY, "IPAddressDeny=\nIPAddressDeny=10.9.0.0/16", False),
         ("system.slice", "IPAddressAllow=10.0.0.0/16", False),
     ],
 )
 def test_a_filter_is_not_widened_even_if_systemd_has_not_loaded_it(machine: Machine, unit, own, opens) -> None:
-    loaded = service.find_installed_service(service.GATEWAY)
+    loaded = systemd.find_installed_service(systemd.GATEWAY)
     with (machine.root / f"{unit}.service").open("a") as file:
         file.write(f"[Service]\n{own}\n")
 
@@ -235,7 +235,7 @@ def test_a_services_environment_file_overrides_its_other_variables(tmp_path: Pat
     (tmp_path / "own").write_text('# C=3\nA = "one two"\nROLES={Arzt = "physician"}\n')
     unit = f"EnvironmentFile=-{tmp_path}/missing\nEnvironmentFile={tmp_path}/own\nEnvironment=A=1 B=2\n"
 
-    found = service.SystemdService(service.NODE, unit).environment
+    found = systemd.SystemdService(systemd.NODE, unit).environment
 
     assert found == {"A": "one two", "B": "2", "ROLES": '{Arzt = "physician"}'}
 
