@@ -33,7 +33,7 @@ SUMMARIES = {
     "stop": "Stop a home's node, and wait until it has ended.",
     "restart": "Restart a node that runs as a service or in the background, and wait until it is ready.",
     "status": "Show a node's state, and why it is not ready.",
-    "health": "Check that a node is ready, has lost nothing, saves its data and serves its feed: exit code 0, or 8.",
+    "health": "Check that a node is ready and has no fault: exit code 0, or 8.",
     "peers": "List the other members' nodes and their connections.",
     "config": "A node's settings.",
     "doctor": "Check settings, keys, disk, clock, ports and connections to other members, and show what is wrong.",

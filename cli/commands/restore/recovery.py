@@ -26,7 +26,7 @@ import click
 import msgspec
 
 from caretrace.answers.ledger import VaultReport
-from caretrace.answers.status import LOSSES, NodeCondition, Status
+from caretrace.answers.status import NodeCondition, Status
 from caretrace.answers.worklist import Worklist
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json, NodeClient, convert_response, response_field
@@ -173,7 +173,7 @@ def recover_restored_node(
     lost = {each.record: each.why for each in checked.damaged} | tasks
     for alert in status.duties or ():
         # Missing records and lost MRNs are already listed one by one.
-        if alert.kind in {*LOSSES, "closed_in_doubt"} - {"records_missing", "mrns_lost"}:
+        if alert.kind in ("files_damaged", "closed_in_doubt"):
             lost[alert.what] = alert.do
     no_backup = _back_up(home) if config.backup_folder else "the node has no backup_folder"
     end_restore_progress(home, progress)

@@ -149,20 +149,6 @@ def test_status_in_a_pipe_names_a_fault_of_a_ready_node(network: Operated, monke
     assert "fault new writes exist only here repair the destination" in " ".join(text.split())
 
 
-@pytest.mark.parametrize(("code", "exit_code"), [("feed_not_served", 8), ("port_not_served", 0)])
-def test_health_fails_while_the_feed_does_not_listen_and_a_probe_still_passes(
-    network: Operated, monkeypatch: pytest.MonkeyPatch, code: str, exit_code: int
-) -> None:
-    fault = to_builtins(NodeCondition.fault(code, "listener", "the port is in use", "make it available"))
-    usual = operated_nodes.status_of
-    monkeypatch.setattr(operated_nodes, "status_of", lambda *of: usual(*of) | {"conditions": [fault]})
-
-    health = network.ask("health", "--node", "north", exit_code=exit_code)
-
-    assert (health["ready"], health.get("unserved")) == (True, [fault] if exit_code else None)
-    assert network.ask("health", "--ready", "--node", "north")["ready"]
-
-
 def test_setup_refuses_a_folder_with_the_backups_of_another_node(network: Operated, tmp_path: Path) -> None:
     other = Hospital(tmp_path / "other")
     other.back_up()

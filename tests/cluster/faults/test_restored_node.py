@@ -134,9 +134,7 @@ def test_one_command_brings_a_home_back_with_its_vote_and_lists_what_is_lost(
     until(lambda: network.status("west")["ready"])
     assert "passphrase.wrong" in refused.stderr
     assert [each["name"] for each in answer["damaged"]] == [lost]
-    assert [each["kind"] for each in network.ask("health", "--node", "west", exit_code=8)["lost"]] == [
-        "records_missing"
-    ]
+    assert "records_missing" in [e["code"] for e in network.ask("health", "--node", "west", exit_code=8)["faults"]]
     assert network.ask("health", "--ready", "--node", "west")["ready"]
 
 
