@@ -21,8 +21,8 @@ _CAUSES = {
     "possible_match": "{member} knows a chart that may be this patient's, with more {what}; ask the registration desk",
     "not_permitted": "{member} has {what} of this patient that need another consent, treatment or break-glass access",
     "not_released": "{member} does not release all its {what} for this request; ask the patient or that hospital",
-    "in_doubt": "{member} withholds {what} until it knows that it may share them; ask the patient or that hospital. "
-    "If this is an emergency, break-glass access may open them",
+    "in_doubt": "{member} withholds {what} until it knows that it may share them; ask the patient or that hospital, "
+    "whose clinicians can release a scan. If this is an emergency, break-glass access may open them",
     "converted": "{member} has {what} in C-CDA documents or HL7 v2 messages, which this study does not get",
     "lost": "{member} has lost {what}, or they are damaged; ask that hospital",
     "reload": "earlier {what} of {member} may be readable or erased now; search again without _lastUpdated or _since",

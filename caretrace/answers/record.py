@@ -167,6 +167,13 @@ class RecordRelease(Struct, kw_only=True):
     released: bool
 
 
+class RecordCheck(Struct, kw_only=True):
+    """A record is ``unchecked`` if it is a scan that the caller may check. A check with topics gives it a new id."""
+
+    record: Id
+    unchecked: bool
+
+
 class ForgottenRecord(Struct, kw_only=True):
     """The custodian no longer recognises the content of an erased record."""
 

@@ -25,6 +25,15 @@ class UnassignedRecord(Struct, kw_only=True):
     time: Time
 
 
+class UncheckedScan(Struct, kw_only=True):
+    """A scan that has arrived at ``time``. Its ``title`` and its clinical ``day`` may be unknown."""
+
+    record: Id
+    title: str
+    day: str | None
+    time: Time
+
+
 class WorklistTask(Struct, kw_only=True):
     """Whether ``first`` and ``second`` are one person.
 
@@ -34,7 +43,7 @@ class WorklistTask(Struct, kw_only=True):
     ``agrees`` and ``differs`` name traits. ``records`` were withdrawn, and must be sent again. ``decisions`` are the
     possible ones, of ``same``, ``different`` and ``done``. A ``match`` is ``outdated`` if it rested on details that
     have changed since. The decision ``end`` ends that link, and lets the charts match again if they come to fit.
-    The ``records`` of a ``scan`` are unreadable files that somebody must check.
+    The ``records`` of a ``scan`` are unreadable files that a clinician must check. ``scans`` names the first ones.
     Those of ``taken_back`` were changed by messages about ``second``, during a merge that is undone.
 
     The kinds ``silent_stay`` and, in one chart's list, ``closed_visit`` ask whether ``first`` is in the hospital's
@@ -77,6 +86,7 @@ class WorklistTask(Struct, kw_only=True):
     decisions: list[str]
     code: Omittable[str] = UNSET
     unassigned: Omittable[list[UnassignedRecord]] = UNSET
+    scans: Omittable[list[UncheckedScan]] = UNSET
     source: Omittable[str] = UNSET
     until: Omittable[Time] = UNSET
     outdated: Omittable[bool] = UNSET

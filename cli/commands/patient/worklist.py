@@ -41,10 +41,9 @@ _QUESTIONS = {
     "her: --done allows sharing. To stop all sharing: --same, or caretrace patient object",
     "flag": "The EHR restricts this patient with a flag that CareTrace does not know. --done keeps her protected. "
     "--end allows sharing, until the EHR sends the flag again.",
-    "scan": "The patient hides a topic. Whoever may not see it does not get these unreadable files either, even "
-    "with a consent or in your own hospital. Have each checked for every sensitive topic, and first add the labels "
-    "that it needs. Then any topic that it lacks releases it, whatever she hides: "
-    "caretrace record amend RECORD --not-about CODE",
+    "scan": "These unreadable files are withheld from other hospitals and relatives, because they may have a topic "
+    "that is private. Have one of your clinicians open each in the chart, and say there what it is about. Or first add "
+    "the labels that it needs, and then release it: caretrace record amend RECORD --not-about CODE",
     "unknown_choice": "CareTrace does not know what this consent form means. Read it in the EHR: --done stores an "
     "opt-out, and --end allows sharing.",
     "stale_opt_out": "This opt-out still stops all sharing, but the EHR no longer shows it, or has limited it. "
@@ -193,6 +192,7 @@ def _format_task(task: WorklistTask, chart: str, all_tasks: list[WorklistTask]) 
         lines.append(f"linked with: a chart at {printable(task.second.member)}")
     lists = {"agrees": task.agrees, "differs": task.differs, "records": task.records}
     lines += [f"{name}: {', '.join(values)}" for name, values in lists.items() if values]
+    lines += [f"{each.record}  {each.day or each.time}  {printable(each.title)}".strip() for each in task.scans or ()]
     lines += [f"code: {task.code}"] if task.code else []
     lines += [f"until: {task.until}"] if task.until else []
     lines += [f"{each.record}  {each.time}  {each.category}" for each in task.unassigned or ()]

@@ -82,6 +82,7 @@ def _mixup_advice(mixup: MixedUpRecord) -> str:
         "outdated": "import the current export of its source",
         "number": "check whose it is",
         "erased": "tell the patient",
+        "ward": "have the privacy officer check its earlier records; caretrace record amend --not-about frees one",
         "overwritten": f"check its value, and who has read the wrong one: caretrace audit record {mixup.record}",
     }
     return steps.get(mixup.kind, "check it; see: caretrace record amend")

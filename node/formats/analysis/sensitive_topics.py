@@ -300,6 +300,7 @@ _INFECTIONS = (
     TopicRule("""sexually transm*, sexuell ubertrag*, sexuellement transm*, transmision sexual, geschlechtskrank*, STD,
         STI, stds, stis, venereal, syphil*, neurosyphil*, sifilis, sifilide, lues connata/latens/serolog*,
         treponem*, gonorr*, gonokok*, gonococ*, neisseria gon*, chlamydia*, chlamydien*, clamidia, trachomatis,
+        ct ng/gc naat/pcr/dna/rna, gc/ng ct naat/pcr/dna/rna,
         lymphogranuloma ven*, granuloma inguinale, donovanos*, chancr*, ulcus molle, ducreyi, trichomon*,
         genital/anogenital/anal wart*, feigwarz*, condylom*, kondylom*, mycoplasma genital*, ureaplasma*,
         reagin ab, vdrl, rpr, tpha, tppa, fta abs, tabes, tabetic, pubic lice, hsv 2, hsv2,

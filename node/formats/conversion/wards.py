@@ -53,11 +53,15 @@ def read_ward_report(segments: Sequence[Hl7Segment]) -> WardReport:
 
 
 class Stint(NamedTuple):
-    """The time during which a place has given a stay a label. An unknown ``When`` is an open end."""
+    """The time during which a place has given a stay a label. An unknown ``When`` is an open end.
+
+    ``reported`` is the time of the first report with the label.
+    """
 
     label: str
     began: When
-    ended: When
+    reported: When
+    ended: When = When()
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,18 +90,18 @@ def _may_lie_in(stint: Stint, when: When) -> bool:
 def join_reports(reports: Iterable[WardReport]) -> tuple[Stint, ...]:
     """Return the stints of a stay, from its reports in the sender's order."""
     stints = list[Stint]()
-    running = dict[tuple[int, str], When]()
+    running = dict[tuple[int, str], Stint]()
     last_stated = dict[int, When]()
     is_first = True
     for report in reports:
         for place, topics in report.places.items():
-            for _, label in [each for each in running if each[0] == place and each[1] not in topics]:
-                stints.append(Stint(label, running.pop((place, label)), report.when))
+            ended = [each for each in running if each[0] == place and each[1] not in topics]
+            stints += (running.pop(each)._replace(ended=report.when) for each in ended)
             # Records of the admission may be dated before it.
             has_begun_now = report.is_transfer or (report.is_move and not is_first)
             began = report.when if has_begun_now else last_stated.get(place, When())
             for label in topics:
-                running.setdefault((place, label), began)
+                running.setdefault((place, label), Stint(label, began, report.when))
             last_stated[place] = report.when
         is_first = False
-    return (*stints, *(Stint(label, began, When()) for (_, label), began in running.items()))
+    return (*stints, *running.values())

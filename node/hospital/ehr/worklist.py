@@ -26,7 +26,7 @@ from functools import partial
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from caretrace.answers.worklist import UnassignedRecord, Worklist, WorklistPerson, WorklistTask
+from caretrace.answers.worklist import UnassignedRecord, UncheckedScan, Worklist, WorklistPerson, WorklistTask
 from caretrace.keys.did import encode_did
 from caretrace.operations.worklist import Decision
 from caretrace.protocol.ids import IdKind
@@ -63,6 +63,7 @@ from node.hospital.people.person import BY_MERGE
 from node.hospital.people.protections import BY_FILE, ProtectionFlag
 from node.hospital.people.received_notices import ReceivedNotice
 from node.hospital.people.unclaimed import OBJECTED
+from node.hospital.records.corrections.checks import name_scan
 from node.hospital.records.labels.sensitive import current_records
 from node.hospital.records.release.policy_factory import hides_topic
 from node.hospital.records.store.doubts import SCAN
@@ -75,6 +76,7 @@ from node.ledger.views.rendering import format_time_ms
 
 TASKS_SHOWN = 100
 _MANY_DEATHS = 20
+_SCANS_NAMED = 10
 # docs/operating/patient-identity.md explains each kind and its decisions. A new kind also needs its texts in
 # ``cli/commands/patient/worklist.py`` and ``node/web/words/desk_*.js``. One chart's list has further kinds.
 _URGENCY = (
@@ -238,6 +240,7 @@ class IdentityReviewWorklist:
                     source=task.source or UNSET,
                     until=task.until or UNSET,
                     unassigned=[*map(self._show_record, task.unassigned)] or UNSET,
+                    scans=await in_thread(self._name_scans, task, reads_only=True) if task.kind == "scan" else UNSET,
                     outdated=task.is_outdated or UNSET,
                     form=task.form or UNSET,
                     value=task.value or UNSET,
@@ -522,7 +525,7 @@ class IdentityReviewWorklist:
                 return task(actions={"end": confirm, "done": reject})
 
     def _scan_tasks(self) -> Iterator[_Task]:
-        """The desk has no decision: somebody who may read these records must label them."""
+        """The desk has no decision: a clinician must say what these records are about."""
         state = self._context.state
         names = member_and_predecessors(self._context.member, state)
         for chart in self._held.doubts.charts_with(SCAN):
@@ -531,6 +534,10 @@ class IdentityReviewWorklist:
                 scans = (each for each in own if SCAN in self._held.doubts_about(each))
                 if records := (*map(IdKind.RECORD.id, scans),):
                     yield _Task(kind="scan", first=self._entry_of(chart), records=records, actions={})
+
+    def _name_scans(self, task: _Task) -> list[UncheckedScan]:
+        records = map(IdKind.RECORD.parse, task.records[:_SCANS_NAMED])
+        return [name_scan(self._held, each, require_record(self._context.state, each)) for each in records]
 
     def _opt_out_tasks(self, chart: bytes) -> Iterator[_Task]:
         protections = self._store.registrar.protections

@@ -35,7 +35,7 @@ import msgspec
 from starlette.datastructures import QueryParams
 from starlette.requests import Request
 
-from caretrace.protocol.codes import CLAIM_PURPOSE
+from caretrace.protocol.codes import CLAIM_PURPOSE, EMERGENCY_ROLES
 from caretrace.protocol.consent import Provision
 from caretrace.protocol.declaring import StateReader, Table
 from caretrace.protocol.erasure_certificate import HOLDERS
@@ -113,6 +113,12 @@ def allow_own_pharmacists(context: AuthorizationContext) -> bool:
     """The pharmacists of this node's member."""
     who = context.caller.person
     return isinstance(who, Practitioner) and who.role == "pharmacist" and context.is_own_staff
+
+
+def allow_own_clinicians(context: AuthorizationContext) -> bool:
+    """The physicians, nurses, midwives and paramedics of this node's member."""
+    who = context.caller.person
+    return isinstance(who, Practitioner) and who.role in EMERGENCY_ROLES and context.is_own_staff
 
 
 def allow_own_nurses_and_pharmacists(context: AuthorizationContext) -> bool:

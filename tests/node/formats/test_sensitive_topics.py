@@ -56,6 +56,8 @@ def named(text: str, kind: str = "Observation") -> dict[str, Any]:
         (named("AIDS"), ("HIV",)),
         *((coded("urn:lab", code), ("HIV",)) for code in ("HIVPCR", "hivab", "HIVVL", "HIV1RNA", "HIVEIA")),
         (coded("urn:lab", "HIVES"), ()),
+        (named("CT/NG NAAT"), ("STD",)),
+        (named("CT: NG tube in the stomach"), ()),
         (named("Wears hearing aids"), ()),
         (named("Hives"), ()),
         (named("Posttraumatische Belastungsstörung"), ("PSY",)),

@@ -37,6 +37,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.people.linked_charts import ChartRelationStore, has_active_exclusion
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.record_provenance import RecordMove
+from node.hospital.records.corrections.wards import find_overlabelled_stays
 from node.hospital.records.derivation.converter import RecordConverter
 from node.hospital.records.derivation.overwritten import was_overwritten
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
@@ -86,7 +87,7 @@ _ROUNDS = (
     ("merged", "replaced"),
     ("double", "erased", "moved"),
     ("labels",),
-    ("outdated", "number", "overwritten"),
+    ("outdated", "number", "overwritten", "ward"),
     ("medicine",),
 )
 _SAME_RECORD = frozenset({"same", "older", "corrected", "withdrawn"})
@@ -99,15 +100,26 @@ class IngestMistake(msgspec.Struct, frozen=True, kw_only=True):
         kind: a ``double`` of the ``other`` record; ``replaced`` by a version that belongs to the ``other``; a record
             that came back after the ``other`` was ``erased``; one that lacks ``labels`` or its ``medicine``; several
             resources that were ``merged``; one that was ``moved`` to the ``other``, of another patient; one that may
-            be ``outdated``; one that arrived under a ``number`` (MRN) which identifies nobody; or one whose correction
-            a conversion had ``overwritten``.
+            be ``outdated``; one that arrived under a ``number`` (MRN) which identifies nobody; one whose correction
+            a conversion had ``overwritten``; or a stay whose earlier records may have the ``labels`` of a later
+            ``ward``.
         is_sure: whether the node can correct it without a person's choice.
         is_newer: whether the other record needs the newest version of this one.
         version: for ``replaced``, the position of the last version that belongs to this record.
     """
 
     kind: Literal[
-        "double", "replaced", "erased", "labels", "merged", "medicine", "moved", "outdated", "number", "overwritten"
+        "double",
+        "replaced",
+        "erased",
+        "labels",
+        "merged",
+        "medicine",
+        "moved",
+        "outdated",
+        "number",
+        "overwritten",
+        "ward",
     ]
     record: str
     other: str
@@ -227,6 +239,12 @@ def _find_doubtful(fact_store: DeduplicationFactStore, chart_records: IngestReco
             yield IngestMistake(kind="outdated", record=document.record, other="", why=why, is_sure=False)
 
 
+def _find_overlabelled(parts: IngestComponents, chart_records: IngestRecordLookup) -> Iterator[IngestMistake]:
+    why = "this stay has changed ward, and records from before may have that ward's label"
+    for stay, labels in find_overlabelled_stays(parts.held.derivations, chart_records):
+        yield IngestMistake(kind="ward", record=stay, other="", why=why, is_sure=False, labels=(*sorted(labels),))
+
+
 def _find_overwritten(parts: IngestComponents, chart_records: IngestRecordLookup) -> Iterator[IngestMistake]:
     why = "a conversion has replaced a person's correction by the wrong value"
     for each in chart_records.documents():
@@ -317,6 +335,7 @@ class IngestMistakeReviewer:
             *doubtful,
             *self._by_void_mrn(chart_records),
             *_find_overwritten(self._components, chart_records),
+            *_find_overlabelled(self._components, chart_records),
         ]
 
     def _by_void_mrn(self, chart_records: IngestRecordLookup) -> Iterator[IngestMistake]:

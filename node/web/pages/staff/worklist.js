@@ -17,16 +17,17 @@ import { numberOf } from './desk_rules.js';
 
 /**
  * @typedef {import('./desk_rules.js').Person & { member: string }} Entry
+ * @typedef {{ title: string, day: string | null, time: string }} Scan
  * @typedef {{ task: string, kind: string, first: Entry, second: Entry | null, agrees: string[], differs: string[], records: string[],
  *   decisions: string[], code?: string, source?: string, until?: string, outdated?: boolean,
- *   form?: string, value?: string, step?: string, unassigned?: { record: string, category: string, time: string }[] }} Task
+ *   form?: string, value?: string, step?: string, scans?: Scan[], unassigned?: { record: string, category: string, time: string }[] }} Task
  */
 
 const WORKLIST = `${FILES}/worklist`;
 /** @type {Record<string, string[]>} The columns of the kinds that do not compare two hospitals' entries. */
 const HEADS = { overlay: ['before', 'reported'], message: ['before', 'reported'], guardian_ground: ['patient', 'guardian'] };
 /** @type {Record<string, string>} The kinds whose records were not withdrawn. */
-const RECORDS_WORDS = { scan: 'worklist.scans', taken_back: 'worklist.records.taken_back' };
+const RECORDS_WORDS = { taken_back: 'worklist.records.taken_back' };
 // A task may be on the page twice, so its id cannot name its question.
 let questions = 0;
 
@@ -114,11 +115,16 @@ function taskCard(here, task, tasks, decide) {
     ${place && rivals.length > 1 ? html`<p>${words('worklist.rivals', { place, total: rivals.length, hospital: here.names.hospital(task.second?.member) })}</p>` : omitted}
     ${task.second || task.first.number ? sideBySide(here, task, [task.first, ...task.second ? [task.second] : []]) : html`<p class="ids">${task.first.patient}</p>`}
     ${traitsLine('worklist.agrees', task.agrees)} ${traitsLine('worklist.differs', task.differs)}
-    ${task.records.length ? html`<p class="ids">${words(RECORDS_WORDS[task.kind] ?? 'worklist.records', { records: task.records.join(', ') })}</p>` : omitted}
+    ${task.scans ? scanList(task.scans, task.records.length) : task.records.length ? html`<p class="ids">${words(RECORDS_WORDS[task.kind] ?? 'worklist.records', { records: task.records.join(', ') })}</p>` : omitted}
     ${task.code ? html`<div class="row"><button class="main show-letter" @click=${() => showLetter(here, task)}>${words('activation.show')}</button></div>` : omitted}
     ${task.unassigned ? assignmentForm(task, decide) : decisionButtons(here, task, decide)}
   </article>`;
 }
+
+/** @type {(scans: Scan[], total: number) => unknown} The node names only the first ones. */
+const scanList = (scans, total) => html`<ul class="scans">${scans.map(({ title, day, time: arrived }) => html`
+  <li>${title || words('worklist.untitledScan')} · ${day ? birthday(day) : words('worklist.arrived', { time: time(arrived) })}</li>`)}
+  ${total > scans.length ? html`<li>${words('worklist.moreScans', { count: total - scans.length })}</li>` : omitted}</ul>`;
 
 /**
  * The other hospital no longer tells a name, so nobody can say that both are one person.

@@ -5,6 +5,7 @@ from itertools import pairwise
 
 import pytest
 
+from node.hospital.records.corrections.misfiled import IngestMistakeReviewer
 from node.hospital.records.store.derivation_table import iter_chart_versions
 from tests.support.clinical_files import hl7_message
 from tests.support.converting_town import converting_town
@@ -63,6 +64,11 @@ async def ingest(town, *contents):
         await town.ingest(each)
 
 
+async def review(town):
+    found = await IngestMistakeReviewer(town.north.ingest_components).find(PIA.key)
+    return [(each.kind, each.labels) for each in found]
+
+
 async def letters(town):
     found, _ = await town.resources("DocumentReference")
     return sorted(each["type"]["text"] for each in found if "text" in each.get("type", ()))
@@ -78,7 +84,7 @@ async def test_a_discharge_from_psychiatry_hides_that_ward_and_not_the_heart_att
     assert (await town.search("Observation"), await letters(town)) == (["Troponin"], ["Angiography"])
     assert await town.search("MedicationRequest") == ["Ticagrelor"]
     assert (await town.search("Condition"), await town.search("AllergyIntolerance")) == (["Infarction"], ["Heparin"])
-    assert (await town.resources("Encounter"))[0] == []
+    assert ((await town.resources("Encounter"))[0], await review(town)) == ([], [])
 
 
 @pytest.mark.parametrize("zone", ["+0100", ""])
@@ -138,6 +144,7 @@ async def test_a_ward_that_only_the_discharge_reveals_covers_the_time_since_the_
     await town.settle()
 
     assert await town.search("Observation") == []
+    assert await review(town) == [("ward", ("PSY",))]
 
 
 async def test_fhir_records_of_the_stay_get_its_label_by_their_time_or_if_they_have_none(town):
