@@ -139,6 +139,20 @@ GENERAL_CODE_PATTERN = (
     "|419199007|419511003|418038007|420134006|105590001|261665006|74964007|1964[0-9]1000000[0-9]{3}|8716-3|19146-0)$"
 )
 """These say that something has no code, or only of which kind it is: "drug allergy", "vital signs"."""
+NO_NAME_PATTERN = r"^(unknown|unk|others?|unspecified|not specified|n/?a|free text|unbekannt|sonstiges?|andere|)$"
+"""What senders write in place of a name, in lower case."""
+NAMED_BY = {
+    **dict.fromkeys(
+        ("AllergyIntolerance", "Condition", "DiagnosticReport", "Flag", "Observation", "Procedure"), "code"
+    ),
+    **dict.fromkeys(("MedicationAdministration", "MedicationDispense"), "medicationCodeableConcept"),
+    **dict.fromkeys(("MedicationRequest", "MedicationStatement"), "medicationCodeableConcept"),
+    "Immunization": "vaccineCode",
+    "Device": "type",
+}
+"""The element that says what an entry is about."""
+NARRATIVE_NAME_MAX = 80
+"""A narrative of up to so many characters names an entry that has no other name. A longer one is a remark."""
 SEMANTIC_TAGS = (
     *("disorder", "finding", "situation", "person", "procedure", "regime/therapy", "event", "substance", "organism"),
     *("product", "physical object", "qualifier value", "medicinal product", "clinical drug", "occupation"),

@@ -17,17 +17,26 @@ _WORD_BREAKS = frozenset({"w:p", "w:br", "w:cr", "w:tab", "w:ptab", "w:tc", "w:t
 
 def extract_markup_text(markup: str) -> str:
     """Return the text as a reader sees it, followed by the tags and comments: attributes may hold words too."""
+    return ";".join(_read(markup))
+
+
+def extract_visible_text(markup: str) -> str:
+    """Return only the text that a reader sees. Markup that cannot be parsed stays in it."""
+    return _read(markup)[0]
+
+
+def _read(markup: str) -> tuple[str, ...]:
     if "<" not in markup:
-        return markup
+        return (markup,)
     if markup.count("<") > TAGS_MAX:
-        return _unescape(markup)
+        return (_unescape(markup),)
     parser = _TextCollector()
     try:
         # ``close`` would take quadratic time for unclosed tags. What it would parse stays in ``rawdata``.
         parser.feed(markup)
     except AssertionError, ValueError:  # An unknown marked section, or a huge character reference.
-        return f"{''.join(parser.text)};{_unescape(markup)}"
-    return ";".join(("".join(parser.text) + _unescape(parser.rawdata), *map(_unescape, parser.asides)))
+        return (f"{''.join(parser.text)};{_unescape(markup)}",)
+    return ("".join(parser.text) + _unescape(parser.rawdata), *map(_unescape, parser.asides))
 
 
 def _unescape(text: str) -> str:

@@ -41,6 +41,7 @@ _COLUMN_NAMES = {
         Streckkod, Kod kreskowy, Čárový kód, Vonalkód, Cod de bare, Barkod, Штрихкод, Штрих-код""",
     "lot": """
         AI 10, Lot, Lots, Lot No, Lot Nr, Lot Number, Batch, Batch No, Batch Nr, Batch Number, Batch/Lot, Lot/Batch,
+        Batch/Lot No, Batch/Lot Number, Batch/Lot Numbers, Lot/Batch No, Lot/Batch Number, Lot/Batch Numbers,
         Batches, Lot Numbers, Batch Numbers, Affected Lots, Affected Batches, Chargen, Betroffene Chargen,
         Batch ID, Lot ID, Charge, Ch.-B., Chargennummer, Chargen-Nr, Charge Nr, Chargenbezeichnung, Numéro de lot,
         N° de lot, Nº de lot, No de lot, N° lot, Lote, Número de lote, Nº de lote, N.º de lote, Nro de lote, Lotto,

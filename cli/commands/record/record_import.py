@@ -53,6 +53,7 @@ from cli.progress import Progress
 from cli.summary import StatusMark, Summary, format_count
 from node.formats.analysis.classification import (
     NO_CONTENT,
+    UNREADABLE_DATE,
     Classification,
     is_unread_content_warning,
 )
@@ -232,6 +233,8 @@ def _report(session: Session, rows: Sequence[_Row], fields: Json, notes: list[st
     shown = [[row.made.record, row.resource.classification.categories, " ".join(row.now).strip()] for row in rows]
     questions = [row for row in rows if row.made.answer == "ask"]
     notes += [f"{row.name}: {each}" for row in rows for each in row.made.guesses if each in NODE_WARNINGS]
+    guesses = ((row.name, each) for row in rows for each in row.resource.classification.guesses)
+    notes += [f"{name}: {each}" for name, each in guesses if each.startswith(UNREADABLE_DATE)]
     notes += _open_points(rows, _import_command())
     text = format_table(["RECORD", "CATEGORY", "NOW"], shown, "no clinical resources")
     return CommandResult(

@@ -47,6 +47,7 @@ from node.formats.fhir.patient_matching import (
     require_subject,
     subject_identifier_sets,
 )
+from node.formats.fhir.search import find_unreadable_dates
 from node.formats.fhir.sections import match_section_types
 from node.formats.text_extraction import extract_text
 
@@ -410,6 +411,8 @@ class ClinicalDateRange(NamedTuple):
 
 
 UNDATED = ClinicalDateRange("", "", "it has no clinical date")
+UNREADABLE_DATE = "its date cannot be read, so searches by date have a gap"
+"""Begins a guess."""
 WRITTEN = "dated by when it was written"
 BEGUN = "it does not say on which day it began, so it may be any before its other date"
 
@@ -422,6 +425,11 @@ def clinical_dates_of(resource: dict[str, Any], year_max: int) -> ClinicalDateRa
     known = R4_TYPES.get(str(resource.get("resourceType")))
     if known is None:
         return UNDATED
+    # Another of its dates must not stand in for an unreadable one.
+    if unreadable := sorted(
+        find_unreadable_dates(resource).keys() & {each.removesuffix("[x]") for each in known.happened}
+    ):
+        return UNDATED._replace(guess=f"{UNREADABLE_DATE} ({', '.join(unreadable)}); write it as 2026-12-18")
     # Many types have no other date than that on which they were written.
     found = _span(resource, known.happened, year_max)
     guess = ""

@@ -8,6 +8,7 @@ from node.formats.conversion.datatypes import drop_empty
 from node.formats.conversion.facts import ClinicalFact, Conversion, Json
 from node.formats.conversion.sensitive_allergies import build_stand_in, is_current_allergy, without_sensitive_text
 from node.formats.fhir.elements import objects_at, values_at
+from node.formats.fhir.narrative_names import narrative_of_unnamed
 
 _DATES = ("onsetDateTime", "onsetPeriod", "lastOccurrence", "recordedDate")
 _CODED = ("clinicalStatus", "verificationStatus", "type", "category", "criticality", "code")
@@ -16,8 +17,11 @@ _CODED = ("clinicalStatus", "verificationStatus", "type", "category", "criticali
 def redact_fhir_allergy(allergy: Json, record: str, *, hides_substance: bool = False) -> Conversion:
     """Return the allergy without its sensitive words, or its stand-in. ``record`` keeps that one fact's id stable.
 
-    Only known elements are copied: a narrative, an extension, a recorder or a visit may all reveal the topic.
+    Only known elements are copied: a narrative, an extension, a recorder or a visit may all reveal the topic. But
+    a narrative that is the allergy's only name becomes its code's text, and is judged like that.
     """
+    if name := narrative_of_unnamed(allergy):
+        allergy = allergy | {"code": {"text": name}}
     reactions = objects_at(allergy, "reaction")
     comments = (*values_at(allergy, "note.text"), *values_at(allergy, "reaction.note.text"))
     copy = _select(allergy, "resourceType", *_CODED)

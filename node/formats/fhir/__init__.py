@@ -7,6 +7,6 @@ file as a resource, and ``xml_resources`` converts FHIR XML. ``patient_matching`
 
 ``privacy_choices`` reads a patient's choices from a hospital's ``consent_forms``, or by their ``form_subjects``.
 ``r4_conversion`` rewrites other versions of FHIR, ``relevance`` ranks resources for a chart, and ``modifiers`` finds
-what may change their meaning.
+what may change their meaning. ``narrative_names`` names an entry whose code says nothing.
 ``mrn``, ``sections``, ``document_headers`` and ``extensions`` are shared with the other formats.
 """

@@ -16,7 +16,9 @@ from node.formats.fhir.elements import (
     values_at,
     without_empty_elements,
 )
+from node.formats.fhir.extensions import ALSO_SENT
 from node.formats.fhir.file_formats import convert_to_r4
+from node.formats.fhir.search import find_unreadable_dates
 
 Json = dict[str, Any]
 
@@ -65,6 +67,7 @@ def express_in_r4(stored: Json) -> Json | None:
     """Return a resource with only R4's elements, types and codes; None if that could change its meaning.
 
     It has the tag ``PARTLY_CONVERTED`` if elements were left out. Required elements that it lacks are not invented.
+    An unreadable date stays as text.
     """
     if not _misfits(stored):
         return stored
@@ -73,11 +76,14 @@ def express_in_r4(stored: Json) -> Json | None:
     kind = resource.get("resourceType")
     if kind not in R4_TYPES:
         return None
+    unreadable = find_unreadable_dates(resource)
     for name in [name for name in resource if _misfits({"resourceType": kind, name: resource[name]})]:
         lost.append(name)
         del resource[name]
     if _misfits(resource) or not _MODIFIERS.isdisjoint(lost):
         return None
+    if texts := [{"url": ALSO_SENT, "valueString": f"Unreadable date: {each}"} for each in unreadable.values()]:
+        resource["extension"] = [*resource.get("extension", ()), *texts]
     # Its profiles are those of the other version.
     meta = {name: each for name, each in resource.pop("meta", {}).items() if name != "profile"}
     if lost:

@@ -372,6 +372,11 @@ class DateFilterAndSort:
             for name, alternatives in self._wanted
         )
 
+    def cannot_judge(self, dates: Dates) -> bool:
+        """Tell whether a date by which a record is wanted or sorted is unreadable. The result then has a gap."""
+        names = (self.sorted_by, *(name for name, _ in self._wanted))
+        return any(_span(period) is None for name in names for period in dates.get(name, ()))
+
     def position(self, dates: Dates) -> int:
         """Return a record's position in the order: the lowest comes first. Periods count by their start."""
         spans = [span for period in dates.get(self.sorted_by, ()) if (span := _span(period))]
@@ -397,6 +402,16 @@ def search_dates_of(resource: dict[str, Any], kind: str, added: str) -> Dates:
     if kind == DOCUMENT and not found.get("date"):
         found["date"] = found[ADDED]
     return found
+
+
+def find_unreadable_dates(resource: dict[str, Any]) -> dict[str, str]:
+    """Return the dates of a resource that are not written as in FHIR, such as ``05.01.2027``, by their elements."""
+    kind = str(resource.get("resourceType"))
+    known = R4_TYPES.get(kind)
+    paths = (*known.happened, *known.written, *DATES.get(kind, {}).values()) if known else ()
+    periods = ((path, each) for path in paths for value in values_at(resource, path) for each in _periods(value))
+    texts = ((path, text) for path, period in periods for text in period if text)
+    return {path.removesuffix("[x]"): text[:64] for path, text in texts if _span((text, text)) is None}
 
 
 @lru_cache(maxsize=4096)
@@ -431,8 +446,8 @@ def may_match_categories(categories: Sequence[str], kind: str, wanted_category: 
 
 def _periods(value: Any) -> Iterator[Period]:
     """Yield the periods of a date, a Period or a Timing."""
-    if isinstance(value, str):
-        yield value, value
+    if isinstance(value, (str, int)):
+        yield str(value), str(value)
     elif isinstance(value, dict):
         start, end = (str(value.get(name, "")) for name in ("start", "end"))
         if start or end:
@@ -452,6 +467,8 @@ def _span(period: Period, *, is_local: bool = False) -> Span | None:
 
 
 def _moments(text: str, is_local: bool, name: str = "date") -> Span:
+    if text[10:11] == " ":  # Many systems write a time behind a space.
+        text = f"{text[:10]}T{text[11:]}"
     if "T" in text and (is_local or not _ZONE.search(text)):
         text = f"{_ZONE.sub('', text)}Z"
     return parse_span_ms(text, name)

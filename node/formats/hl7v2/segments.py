@@ -12,6 +12,9 @@ _HEADER = re.compile(r"MSH[^\w\s]{4}")
 _HEADER_LINE = re.compile(rb"MSH[^\w\s]{4}[^\r\n\x0b\x1c]*")
 _INDENTATION_MAX = 256
 _NAME = re.compile(r"[A-Z][A-Z0-9]{2}")
+_RULE = re.compile(r"[-=*_#+ ]+")
+_TITLED_RULE = re.compile(r" *([-=*_#+])\1\1[^|]*")
+"""People put such lines between the messages of a file: "-----", or "=== message 2 ==="."""
 _WITH_TEXT = ("NTE", "OBX")
 _AFTER_TEXT = (
     *("ACC", "AL1", "BLG", "BTS", "CTD", "CTI", "DG1", "DRG", "DSC", "FT1", "FTS", "GT1", "IAM", "IN1", "IN2", "NK1"),
@@ -43,7 +46,17 @@ def split_segments(text: str) -> list[list[str]]:
             messages[-1][-1].append(f"\r{segment[4:]}")  # No line has a carriage return, so that marks the joint.
         elif not segment.startswith(_ENVELOPE):
             messages[-1].append([segment])
+    for segments in messages:
+        _remove_closing_rules(segments[-1])
     return [["\n".join(lines).replace("\n\r", "") for lines in segments] for segments in messages]
+
+
+def _remove_closing_rules(lines: list[str]) -> None:
+    """They would join a message's last field. A text may itself end in a line with words."""
+    while len(lines) > 1 and (
+        _RULE.fullmatch(lines[-1]) or (_TITLED_RULE.fullmatch(lines[-1]) and not lines[0].startswith(_WITH_TEXT))
+    ):
+        lines.pop()
 
 
 def _continue_text(segments: list[list[str]], line: str) -> None:

@@ -1,6 +1,5 @@
 """The entries of a summary, with their dates, senders and stays."""
 
-import re
 from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum
@@ -9,7 +8,8 @@ from typing import Any, NamedTuple, Self
 
 from node.formats.fhir.elements import R4_TYPES, FhirError, objects_at, parse_span_ms, values_at
 from node.formats.fhir.extensions import ALSO_SENT, DERIVED_SYSTEM, EXCERPT_SYSTEM, SENDER_SYSTEM
-from node.summary_definition import GENERAL_CODE_PATTERN, ONGOING_STAY_STATUSES, STAY_CLASSES
+from node.formats.fhir.narrative_names import is_specific
+from node.summary_definition import ONGOING_STAY_STATUSES, STAY_CLASSES
 
 Json = dict[str, Any]
 
@@ -85,7 +85,7 @@ class SummaryEntry(NamedTuple):
 
     @property
     def also_sent(self) -> list[str]:
-        """The texts of its HL7 v2 segments that have no place in its elements."""
+        """The texts of its original that have no place in its elements."""
         return [str(each.get("valueString")) for each in self.objects("extension") if each.get("url") == ALSO_SENT]
 
     @property
@@ -153,12 +153,7 @@ class SummaryEntry(NamedTuple):
 
     def specific_codes(self, *paths: str) -> set[str]:
         """Return the codings at some paths that say what something is, each as ``system|code``."""
-        return {
-            f"{each.get('system')}|{each['code']}"
-            for each in self.objects(*paths)
-            if "code" in each and not re.match(GENERAL_CODE_PATTERN, str(each["code"]), re.IGNORECASE)
-            if not re.search("NullFlavor|data-absent-reason", str(each.get("system")))
-        }
+        return {f"{each.get('system')}|{each['code']}" for each in self.objects(*paths) if is_specific(each)}
 
     def about(self, other: SummaryEntry, sentence: str) -> str:
         """Return a sentence about a related entry, with that entry's name if this one has another."""

@@ -16,6 +16,7 @@ from typing import NamedTuple
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.extensions import DISCHARGED, LIST, OMITTED, STATUS_CHANGED
 from node.formats.fhir.modifiers import unknown_modifiers
+from node.formats.fhir.narrative_names import is_unnamed
 from node.formats.summary.entries import Json, StatedDate, SummaryEntry, name_concept
 from node.formats.summary.repeats import comparable, regimen_of
 from node.formats.summary.single_doses import due_date_of, is_single_dose
@@ -215,7 +216,11 @@ class MedicineEntry:
         """What the entries of one row have in common."""
         resource = self.entry.resource
         # Its id keeps any other entry in a row of its own.
-        if self.state not in (MedicineState.CURRENT, MedicineState.FORBIDDEN) or not self.products:
+        if (
+            self.state not in (MedicineState.CURRENT, MedicineState.FORBIDDEN)
+            or not self.products
+            or is_unnamed(resource)
+        ):
             return str(resource["id"])
         has_begun = all(StatedDate.read(each, "start").first_ms <= self._now_ms for each in self._periods)
         periods = self.end.text if has_begun and len(self._periods) <= 1 else comparable(self._periods)

@@ -25,6 +25,7 @@ from typing import Any
 
 from caretrace.text import printable
 from node.formats.fhir.elements import R4_TYPES, values_at
+from node.formats.fhir.narrative_names import narrative_of_unnamed
 from node.formats.summary.entries import Json, RowGroup, SummaryEntry, SummaryRow, name_concept
 from node.formats.summary.timing import format_events, format_weekdays
 from node.formats.text_extraction import from_base64
@@ -142,6 +143,7 @@ def _format_details(row: SummaryRow, date: str) -> Iterator[str]:
     yield from (f"Check: {warning}" for warning in row.warnings)
     visit_note = VISIT_CANCELLATION_NOTES.get(entry.visit_cancellation, "")
     yield "" if visit_note in entry.texts("note.text") else visit_note
+    yield "" if (narrative := narrative_of_unnamed(entry.resource)) == entry.title else narrative
     yield from row.remarks
     yield "; ".join(map(_format_dosage, entry.objects("dosageInstruction", "dosage")))
     yield from row.supply

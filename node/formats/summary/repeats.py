@@ -3,7 +3,8 @@
 Only a row's first entry is shown, so a merge must lose nothing. Entries are taken in the order of ``_detail``, the most
 detailed first. One joins a row if it has the same content, and if the first entry also has its flags and notes. An
 *event*, such as a result, must have the same date too. A *lasting* fact, such as an allergy, repeats at any date. Other
-types, and events without a date, never merge. ``regimen_of`` compares dosages for the rows of medicines.
+types, events without a date, and entries without a name never merge.
+``regimen_of`` compares dosages for the rows of medicines.
 
 The pages have the same rules in ``node/web/pages/summary`` (``repeats.js``, ``dosage.js``). Change both.
 """
@@ -16,6 +17,7 @@ from typing import Any
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.extensions import ALSO_SENT, CHANGED, ISOLATE
 from node.formats.fhir.modifiers import unknown_modifiers
+from node.formats.fhir.narrative_names import is_unnamed
 from node.formats.summary.entries import Json, StatedDate, SummaryEntry, SummaryRow
 from node.formats.summary.ranges import shows_deviation_of
 from node.formats.summary.reports import locate_report_lines
@@ -110,7 +112,7 @@ def _content_of(entry: SummaryEntry) -> Hashable:
     content["modifiers"] = unknown_modifiers(entry.resource)
     content["type"] = sorted(entry.texts("type") - {"allergy"})
     loinc = [each.get("code") for each in entry.objects("code.coding") if each.get("system") == LOINC]
-    if entry.extension(ISOLATE) or entry.is_susceptibility or entry.title == entry.kind:
+    if entry.extension(ISOLATE) or entry.is_susceptibility or entry.title == entry.kind or is_unnamed(entry.resource):
         content["id"] = entry.resource["id"]  # It may be about another organism, or another thing without a name.
     elif loinc and "valueQuantity" in content:
         content["code"] = loinc

@@ -25,6 +25,7 @@ from typing import Literal, NamedTuple
 from node.formats.fhir.elements import make_codeable_concept, values_at
 from node.formats.fhir.extensions import CONTRADICTION, DISPUTED_VALUE, OMITTED, RANK
 from node.formats.fhir.modifiers import unknown_modifiers
+from node.formats.fhir.narrative_names import name_in_narrative
 from node.formats.fhir.r4_conversion import PARTLY_CONVERTED
 from node.formats.fhir.relevance import clinical_relevance_of
 from node.formats.summary.cancellations import (
@@ -78,7 +79,11 @@ def _is_vital_sign(entry: SummaryEntry) -> bool:
 
 
 def _is_social(entry: SummaryEntry) -> bool:
-    return "social-history" in entry.texts("category.coding.code")
+    return "social-history" in entry.texts("category.coding.code") and not _is_disposition(entry)
+
+
+def _is_disposition(entry: SummaryEntry) -> bool:
+    return entry.kind == "Observation" and DISPOSITION_CODE in entry.texts("code.coding.code")
 
 
 def _is_pregnancy(entry: SummaryEntry) -> bool:
@@ -86,7 +91,8 @@ def _is_pregnancy(entry: SummaryEntry) -> bool:
 
 
 def _is_result(entry: SummaryEntry) -> bool:
-    return entry.kind != "Observation" or not (_is_vital_sign(entry) or _is_social(entry) or _is_pregnancy(entry))
+    others = (_is_vital_sign, _is_social, _is_pregnancy, _is_disposition)
+    return entry.kind != "Observation" or not any(is_other(entry) for is_other in others)
 
 
 _PAST_PROBLEMS = _IpsSection("History of past problems", "11348-0", "problems")
@@ -124,11 +130,16 @@ def build_sections(
     ``notices`` say, by resource type, what a section may lack. Some records of the types in ``unread`` were refused,
     and the types in ``incomplete`` have a gap of any kind.
     """
+    entries = [each._replace(title=name_in_narrative(each.resource) or each.title) for each in entries]
     entries = without_repeated_stays(without_outdated_stays([*with_visit_cancellations(entries)]))
     problems = _sort_problems(entries, now_ms)
     for section in _SECTIONS:
         kinds = section.kinds
         own = [each for each in entries if each.kind in kinds and section.takes(each)]
+        if section.part_of == "stays":
+            # Any other disposition is a remark of its stay.
+            dispositions = filter(_is_disposition, entries)
+            own += [each for each in dispositions if not any(_is_disposition_of(each, stay) for stay in own)]
         remarks = list(dict.fromkeys(notices[kind] for kind in kinds if kind in notices))
         if section.part_of == "medicines":
             rows = build_medicine_rows(own, entries, now_ms, is_partial=any(each in unread for each in kinds))
@@ -156,7 +167,7 @@ def _add_custodian_warnings(rows: Sequence[SummaryRow]) -> None:
     for row in rows:
         row.warnings += [text for url, text in _CUSTODIAN_WARNINGS.items() if row.entries[0].extension(url) is not None]
         if any(PARTLY_CONVERTED in each.objects("meta.tag") for each in row.entries):
-            row.warnings.append("Its original is in another version of FHIR, and says more than this row")
+            row.warnings.append("Its original does not fit FHIR R4, and says more than this row")
 
 
 def _warn_of_results_taken_back(rows: Sequence[SummaryRow], entries: Sequence[SummaryEntry]) -> None:
@@ -248,15 +259,17 @@ def _build_rows(own: Sequence[SummaryEntry], chart: Sequence[SummaryEntry], now_
     return rows
 
 
+def _is_disposition_of(disposition: SummaryEntry, stay: SummaryEntry) -> bool:
+    """A converted disposition without a visit number has the time of its stay's end."""
+    is_at_end = disposition.hospital == stay.hospital and stay.end.text in disposition.texts("effectiveDateTime")
+    return disposition.names_stay(stay) or is_at_end
+
+
 def _describe_disposition(stay: SummaryEntry, chart: Sequence[SummaryEntry]) -> list[str]:
-    """Say where the patient went. A converted disposition without a visit number has the time of its stay's end."""
+    """Say where the patient went."""
     concepts = stay.objects("hospitalization.dischargeDisposition")
-    end = stay.end.text
-    for each in chart:
-        if each.kind == "Observation" and DISPOSITION_CODE in each.texts("code.coding.code"):
-            is_at_end = each.hospital == stay.hospital and end in each.texts("effectiveDateTime")
-            if each.names_stay(stay) or is_at_end:
-                concepts += each.objects("valueCodeableConcept")
+    for each in filter(_is_disposition, chart):
+        concepts += each.objects("valueCodeableConcept") if _is_disposition_of(each, stay) else ()
     names = [*map(_name_disposition, concepts), *sorted(stay.texts("hospitalization.destination.display"))]
     text = ", ".join(dict.fromkeys(filter(None, names)))
     return [f"Discharge: {text}"] if text else []

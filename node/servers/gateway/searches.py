@@ -364,10 +364,15 @@ class ChartSearchScan:
                 chart = opened.charts[candidate.record]
                 result.origins[resource["id"]] = MatchOrigin(self._patient, chart, candidate.custodian)
                 self._note_unstated(resource, result)
+                self._note_unreadable_date(candidate, resource, result)
                 if candidate.record in opened.unnamed:
                     result.gaps.add_unknown_medication(candidate.custodian, resource["id"])
             if resource and (rank := self._rank(candidate, resource)):
                 result.add(candidate, rank[0], self._without_withdrawn_content(resource))
+
+    def _note_unreadable_date(self, candidate: Candidate, resource: Resource, result: SearchResult) -> None:
+        if self._timing.cannot_judge(search_dates_of(resource, self._asked.kind, "")):
+            result.gaps.add_unsearched_candidate(candidate)
 
     def _note_unstated(self, resource: Resource, result: SearchResult) -> None:
         """Add notes if a resource fails the search's filters only by what its sender has not stated."""

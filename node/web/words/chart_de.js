@@ -176,6 +176,7 @@ export default {
   'chart.ordered': 'verordnet {day}',
   'chart.reported': 'Einnahme laut Angabe',
   'chart.future': 'in die Zukunft datiert',
+  'chart.unreadableDate': 'das Datum „{date}“ ist nicht lesbar, der Eintrag kann also der neueste sein',
   'chart.notAsked': 'nach Allergien wurde nicht gefragt',
   'chart.statedBy': '{hospital}, {day}',
   'chart.denialWithGap': 'Ein Eintrag sagt „keine“, aber es fehlen Einträge',

@@ -176,6 +176,7 @@ export default {
   'chart.ordered': 'ordered {day}',
   'chart.reported': 'reported as taken',
   'chart.future': 'dated in the future',
+  'chart.unreadableDate': 'its date "{date}" cannot be read, so it may be the newest',
   'chart.notAsked': 'allergies were not asked for',
   'chart.statedBy': '{hospital}, {day}',
   'chart.denialWithGap': 'An entry says “none”, but records are missing',

@@ -112,5 +112,7 @@ export const dateInFull = (moment) => (moment.length > 10 ? day(moment) : birthd
 export function stated(moment) {
   if (/^\d{4}$/.test(moment)) return moment;
   if (/^\d{4}-\d\d$/.test(moment)) return dated(`${moment}-15`, { year: 'numeric', month: 'long' });
+  // A browser would guess whether 05.01.2027 is in January or in May.
+  if (!/^\d{4}-\d\d-\d\d/.test(moment) || Number.isNaN(Date.parse(moment))) return moment;
   return dated(moment.length === 10 ? `${moment}T12:00` : moment, { dateStyle: 'medium' });
 }

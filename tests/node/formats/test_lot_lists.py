@@ -21,6 +21,7 @@ TABLE = [["Rückruf"], [], ["Präparat", "Ch.-B.", "Verfall"], *(["Saft", lot, "
         "Lot:A-17, Lot:0042, Lot: k7",
         "Name;Lot;Packs\nSaft;A-17 0042 k7;3\nTotal;;3",
         "Batch No\r\nA-17\r\n0042, k7",
+        "Batch/Lot Number\nA-17\n0042, k7",
         "Expiry\tLot #\n06/2028\tA-17, 0042\n07/2028\tk7",
     ],
 )

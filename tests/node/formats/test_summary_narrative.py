@@ -77,7 +77,7 @@ MEDICINE = {"medication": {"concept": {"text": "M"}}}
 ORDER = {"resourceType": "MedicationRequest", "status": "active", "intent": "order", **MEDICINE}
 STATEMENT = {"resourceType": "MedicationStatement", "status": "recorded", **MEDICINE}
 LIMIT = {"numerator": DOSE, "denominator": DAY}
-LOST = "Check: Its original is in another version of FHIR, and says more than this row"
+LOST = "Check: Its original does not fit FHIR R4, and says more than this row"
 
 
 @pytest.mark.parametrize(

@@ -308,6 +308,8 @@ def _position(
         may_hold = kind in facts.unsearched or facts.kind in TYPES_OF_ORIGINALS
         return _lowest_position(index_entry, kind, timing) if may_hold else None
     dates = facts.dates_for(kind, format_time_ms(index_entry.added_ms))
+    if timing.cannot_judge(dates):
+        return earliest  # It may be the first match, and its reader learns that.
     return max(timing.position(dates), earliest) if timing.matches(dates) else None
 
 

@@ -7,6 +7,7 @@ import { dated } from './dates.js';
 import { dosageOf } from './dosage.js';
 import { list, momentOf, string, unique } from './entries.js';
 import { unknownModifiers } from './modifiers.js';
+import { asUnnamed } from './unnamed.js';
 
 /** @typedef {import('./elements.js').Fhir} Fhir */
 /**
@@ -25,7 +26,8 @@ import { unknownModifiers } from './modifiers.js';
  */
 /**
  * `modifiers` are unknown elements that may change the whole meaning. `unknown` also has those of the dosage.
- * @typedef {OpenRecord & import('./dates.js').Dated & {resource: Fhir, fullUrl: string, type: string, now: string, modifiers: string[], unknown: string[]}} Entry
+ * unnamed.js adds `unnamed` and `narrative`.
+ * @typedef {OpenRecord & import('./dates.js').Dated & {resource: Fhir, fullUrl: string, type: string, now: string, modifiers: string[], unknown: string[], unnamed?: string, narrative?: string}} Entry
  */
 
 const DEPTH_MAX = 4;
@@ -78,7 +80,7 @@ function resourcesIn(resource, fullUrl, inherited, depth = 0) {
  * @param {string} now
  * @returns {Entry[]}
  */
-export const entriesOf = (records, now) => withOutdatedNotes(records.flatMap((record) => resourcesIn(record.resource ?? {}, '', []).map((found) => ({
-  ...record, ...found, type: string(found.resource.resourceType), now, ...dated(record.details?.date || momentOf(found.resource), now),
+export const entriesOf = (records, now) => withOutdatedNotes(records.flatMap((record) => resourcesIn(record.resource ?? {}, '', []).map((found, place) => ({
+  ...record, ...found, ...asUnnamed(found.resource, `${record.record} ${place}`), type: string(found.resource.resourceType), now, ...dated(record.details?.date || momentOf(found.resource), now),
   unknown: unique([...found.modifiers, ...dosageOf(found.resource, now).unknown]),
 }))));

@@ -64,7 +64,7 @@ export const notesOf = (resource) => unique([
   ...list(resource.reaction).map((each) => string(each?.description)), string(resource.comment),
   ...list(resource.statusReason ?? resource.statusReasonCodeableConcept).map(named),
 ]);
-/** The texts of a resource's HL7 v2 segments that have no place in its elements. */
+/** The texts of a resource's original that have no place in its elements. */
 export const alsoSentOf = (resource) => list(resource?.extension).filter((each) => each?.url === 'urn:caretrace:also-sent').map(({ valueString }) => string(valueString));
 /** A note with those texts of some resources; else empty. */
 export function alsoSentWords(resources) {
@@ -83,7 +83,7 @@ export const inOrderOfAge = (a, b) => newestFirst(a, b) || a.record.localeCompar
 
 /** Group the entries that read the same, the newest first. `wordsOf` returns all that their line says, so none of them hides another. */
 export const alike = (entries, wordsOf) =>
-  [...grouped(entries, (entry) => JSON.stringify([wordsOf(entry), entry.unknown, entry.isFuture])).values()].map((same) => same.sort(inOrderOfAge));
+  [...grouped(entries, (entry) => JSON.stringify([wordsOf(entry), entry.unknown, entry.isFuture, entry.unnamed])).values()].map((same) => same.sort(inOrderOfAge));
 
 /** Return a function that finds the entries which share a key with one. That is a guess, so it may only add a warning to a line. */
 export function relating(entries, keysOf) {
@@ -123,10 +123,11 @@ export function refutationWords(entry) {
  * @type {(entries: Record<string, any>[], about: Record<string, any>) => Record<string, any>}
  */
 export function line(entries, { notes = [], mark = '', stressed = [], sentWith = entries.map(({ resource }) => resource), ...about }) {
-  const [{ when, at, isFuture }] = entries;
-  const doubts = [isFuture && words('chart.future'), unknownWords(entries)].filter(Boolean);
+  const [{ when, at, isFuture, narrative }] = entries;
+  const isUnreadable = when && !isFuture && Number.isNaN(at);
+  const doubts = [isFuture && words('chart.future'), isUnreadable && words('chart.unreadableDate', { date: when }), unknownWords(entries)].filter(Boolean);
   return {
-    rank: 0, value: '', group: '', mark: mark || (doubts.length ? 'check' : ''), when, at, notes: unique([...notes, ...doubts, alsoSentWords(sentWith)]),
+    rank: 0, value: '', group: '', mark: mark || (doubts.length ? 'check' : ''), when, at, notes: unique([narrative, ...notes, ...doubts, alsoSentWords(sentWith)]),
     stressed: unique([...stressed.filter((each) => notes.includes(each)), ...doubts]), folded: [],
     hospitals: unique(entries.map(({ hospital }) => hospital)).sort(), records: unique(entries.map(({ record }) => record)), ...about,
   };

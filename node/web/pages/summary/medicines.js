@@ -142,7 +142,7 @@ export function readMedicines(entries, listing, stays, find) {
       form: name.toLowerCase().includes(form.toLowerCase()) ? '' : form,
       spelled: spelling([name, ...ingredients, ...codings(concept).map(({ display }) => string(display))]),
       contents: ingredients.length > 0 && name !== ingredients.join(' / ') ? words('chart.contains', { ingredients: ingredients.join(' / ') })
-        : name ? codedAs(concept) : narrativeOf(entry.resource),
+        : name || entry.unnamed ? codedAs(concept) : narrativeOf(entry.resource),
       dosage: dosageOf(undated, now).text, regimen: regimenOf(undated, now), said: withoutVisitNote(clinicalNotesOf(entry.resource)), isDenial: state === 'current' && isDenial(concept),
     }, lists, stays, find);
   });

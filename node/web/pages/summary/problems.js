@@ -7,7 +7,7 @@ import { dated, isBefore, newestFirst, yearsOld } from './dates.js';
 import { denialLines, isDenial } from './denials.js';
 import { contradictsNarrative, rankOf } from './derived.js';
 import {
-  aboutOther, alike, codedAs, codes, codings, day, dayAndHospital, dayWords, endAmong, hasCode, isRefuted, isWithdrawn, line, list, named, narrativeOf, notesOf, qualifiersOf,
+  aboutOther, alike, codedAs, codes, codings, day, dayAndHospital, dayWords, endAmong, hasCode, isRefuted, isWithdrawn, line, list, named, notesOf, qualifiersOf,
   rawName, refutationWords, relating, Section, specificCodes, string, TAG, unique,
 } from './entries.js';
 import { namesStay, stayClass, stayDates } from './stays.js';
@@ -44,7 +44,7 @@ export function certaintyOf({ resource }) {
 }
 
 const remarksOf = (entry) => unique([
-  named(entry.resource.code) ? codedAs(entry.resource.code) : narrativeOf(entry.resource),
+  codedAs(entry.resource.code),
   endOf(entry) && words(`chart.${endOf(entry)}`), certaintyOf(entry), named(entry.resource.severity),
   ...list(entry.resource.stage).map((stage) => named(stage?.summary)),
   ...qualifiersOf(entry.resource.code), ...[entry.resource.bodySite].flat().map(named), visitWords(entry), ...withoutVisitNote(notesOf(entry.resource)),
