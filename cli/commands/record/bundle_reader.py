@@ -106,6 +106,8 @@ _SINGLE_FILES: tuple[tuple[str, str, Callable[[bytes], bool]], ...] = (
 )
 _WHOLE = ("document", "message")
 """Bundles that belong together: within another Bundle each of them is one record."""
+_PROOFS = ("urn:caretrace:content:", "urn:caretrace:proof:", "urn:caretrace:receipt:")
+"""The entries of a patient's FHIR file that prove its records (``node/web/js/bundle.js``)."""
 _WRAPPER_DEPTH_MAX = 8
 # The ``kind`` of an HL7 v2 message. All other kinds are FHIR resource types.
 _HL7_MESSAGE = "HL7v2"
@@ -337,9 +339,12 @@ def _bundle_or_resources(
     notes += [
         f"{name} was deleted in the system that wrote the file; a record of it is not changed" for name in deleted
     ]
-    found, metas = _without_bundles(
-        [_parse_entry(bytes(each.resource), each.full_url) for each in bundle.entry or ()], notes
-    )
+    if "SUBSETTED" in values_at({"meta": bundle.meta}, "meta.tag.code"):
+        notes.append("the file says that it is incomplete")
+    entries = [each for each in bundle.entry or () if not str(each.full_url).startswith(_PROOFS)]
+    if len(entries) < len(bundle.entry or ()):
+        notes.append("the file's proofs are left out, and were not checked; the page 'Verify a download' checks them")
+    found, metas = _without_bundles([_parse_entry(bytes(each.resource), each.full_url) for each in entries], notes)
     return found, [bundle.meta, *metas]
 
 

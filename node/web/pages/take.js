@@ -2,7 +2,8 @@
 import { bundleOf } from '../js/bundle.js';
 import { utf8 } from '../js/bytes.js';
 import { Trouble } from '../js/errors.js';
-import { getAll } from '../js/node.js';
+import { labelsByTag } from '../js/labels.js';
+import { getAll, post } from '../js/node.js';
 import { words } from '../words/words.js';
 import { gapLines, gapWarning, overviewOf } from './gaps.js';
 import { ownImplants } from './my_implants.js';
@@ -65,12 +66,29 @@ async function take(here, told) {
   told.replaceChildren();
   // A file without records looks like a patient without any.
   if (!read.length) throw failed[0]?.error ?? new Trouble('record.not_found', 'no record is left');
-  const records = read.map((record) => ({ ...record, ...here.opened.get(record.record), hospital: names.hospital(record.custodian) }));
-  await names.lookPatients([patient]);
-  const bundle = bundleOf(patient, records, [...incomplete, ...failed.map(gapOf)], names.nameOnFile(patient));
+  const labels = await labelsIn(here, read);
+  const records = read.map((record) => ({ ...record, ...here.opened.get(record.record), hospital: names.hospital(record.custodian) }))
+    .map((record) => ({ ...record, about: aboutOf(record, labels) }));
+  // The records are hers to take also while her name cannot be read.
+  const { patients: [person] = [] } = await post(me, '/v1/patient-names/show', { patients: [patient], details: true }).catch((error) => {
+    if (!(error.status >= 500)) throw error;
+    return {};
+  });
+  const bundle = bundleOf(patient, records, [...incomplete, ...failed.map(gapOf)], person);
   save(utf8(JSON.stringify(bundle)), `health-records-${patient.slice(-6)}.json`, 'application/fhir+json');
   told.replaceChildren(h('p', { id: 'taken' }, words('take.done', { count: read.length })), ...failures(here, failed));
   if (incomplete.length) told.append(h('p', { role: 'alert' }, words('take.incomplete')), ...gapLines(here, incomplete));
 }
+
+/** The labels of some records' tags. A hospital that is down, or does not answer this reader, explains none. */
+async function labelsIn({ me, network }, records) {
+  const charts = new Set(records.filter(({ tags }) => tags.length).map(({ chart }) => chart));
+  const known = await Promise.all([...charts].map((patient) => labelsByTag({ me, network, patient }).catch(() => [])));
+  return new Map(known.flatMap((ofChart) => [...ofChart]));
+}
+
+/** A record with an unexplained tag counts as restricted, so that the next system does not take it for an ordinary one. */
+const aboutOf = ({ details: { name, type, date } = {}, category, categories = [category], tags, entered_in_error: isWithdrawn }, labels) => (
+  { name, type, date, categories, labels: [...new Set(tags.map((tag) => labels.get(tag) ?? 'R'))], isWithdrawn });
 
 const gapOf = ({ record, error }) => ({ member: record.custodian, cause: CAUSES.get(error.code) ?? 'unknown', types: [], records: [record.record] });
