@@ -268,7 +268,10 @@ def test_a_stay_that_goes_on_has_no_last_day_and_an_impossible_date_is_none() ->
     assert filed("Encounter", period={"start": "2026-05-05"}).last_day == "9999-12-31"
     for text in ("yesterday", "2023-02-29", "0001-01-01", "9999-12-31", "2024-W01-1", 20240501, "2024-13"):
         result = filed("Observation", effectiveDateTime=text, **stated("LAB"))
-        assert (result.first_day, result.guesses) == ("", ("it has no clinical date",))
+        is_placeholder = text in ("0001-01-01", "9999-12-31")
+        (guess,) = result.guesses
+        assert result.first_day == ""
+        assert guess.startswith("it has no clinical date" if is_placeholder else "its date cannot be read")
 
 
 def test_what_was_entered_in_error_is_withdrawn() -> None:
