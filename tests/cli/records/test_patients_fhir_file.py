@@ -99,6 +99,10 @@ async def test_an_import_stores_each_record_with_its_labels_and_none_of_the_proo
 
         assert play.chain.kept.head.height == height
     assert len(imported["records"]) == len(RECORDS) - 1
-    assert sorted(filter(None, (sorted(each["sensitivities"]) for each in imported["records"]))) == [["HIV"], ["PSY", "R"]]
+    assert sorted(filter(None, (sorted(each["sensitivities"]) for each in imported["records"]))) == [
+        ["HIV"],
+        ["N"],
+        ["PSY", "R"],
+    ]
     assert "AllergyIntolerance" in [each["type"] for each in imported["derived"]]
     assert "the file says that it is incomplete" in imported["notes"]
