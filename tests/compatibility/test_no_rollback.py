@@ -1,4 +1,4 @@
-"""Release 0.14.1 would misread what today's stores, so it refuses today's homes, backups and journals."""
+"""Release 0.15.0 would misread what today's stores, so it refuses today's homes, backups and journals."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
@@ -10,7 +10,7 @@ from node.hospital.backup.journal.restore_point import read_restore_point
 from node.hospital.backup.sets import BackupFolder
 from node.settings.home import Home
 from tests.support.own_backups import back_up_with_a_journal, keep_only_the_first_backup, new_backup_key
-from tests.support.past_release import RELEASE_0_14_1, past_release
+from tests.support.past_release import PREVIOUS, past_release
 from tests.support.running_network import RunningNetwork, installed_program, running_network, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -32,7 +32,7 @@ class Upgraded:
 @pytest.fixture(scope="module")
 def upgraded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Upgraded]:
     folder = tmp_path_factory.mktemp("r") / "net"
-    with running_network(folder, "--no-people", program=past_release(RELEASE_0_14_1).program) as old:
+    with running_network(folder, "--no-people", program=past_release(PREVIOUS).program) as old:
         new = replace(old, program=installed_program())
         old.enrol()
         back_up_with_a_journal(old, "north", folder.parent / "backups", new_backup_key(old))

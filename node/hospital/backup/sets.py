@@ -120,7 +120,8 @@ class BackupSetManifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
         "caretrace.backup-set/7",
         "caretrace.backup-set/8",
         "caretrace.backup-set/9",
-    ] = "caretrace.backup-set/9"
+        "caretrace.backup-set/10",
+    ] = "caretrace.backup-set/10"
     member: MemberName
     chain_id: _Digest
     sealed_bytes: _Size

@@ -22,9 +22,9 @@ from node.settings.config import Config
 from node.settings.home import Home
 from storage.journal import Change
 
-_HEADER = b"caretrace.journal/2\n"
+_HEADER = b"caretrace.journal/3\n"
 """It rises with the store's version, so that no release replays rows that it would misread over an older backup."""
-_KNOWN_HEADERS = (b"caretrace.journal/1\n", _HEADER)
+_KNOWN_HEADERS = (b"caretrace.journal/1\n", b"caretrace.journal/2\n", _HEADER)
 _DIGEST_BYTES = 32
 
 

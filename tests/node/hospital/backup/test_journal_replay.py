@@ -450,7 +450,7 @@ def forge(north: North, path: Path) -> None:
     [
         (lambda _, path: path.unlink(), "is missing"),
         (lambda _, path: path.write_bytes(path.read_bytes()[:-1]), "is damaged"),
-        (lambda _, path: path.write_bytes(path.read_bytes().replace(b"journal/2", b"journal/3")), "newer release"),
+        (lambda _, path: path.write_bytes(path.read_bytes().replace(b"journal/3", b"journal/4")), "newer release"),
         (lambda north, path: path.write_bytes(north.files()[0].read_bytes()), "was not written by this node"),
         (forge, "was not written by this node"),
     ],
@@ -469,7 +469,7 @@ def test_a_restore_stops_at_a_bad_file_and_names_it(north: North, damage: object
     assert rows_in(home) & {"before-01", "after-01", "forged-01"} == {"before-01"}
 
 
-@pytest.mark.parametrize("header", [b"caretrace.journal/1\n", b"caretrace.journal/2\n"])
+@pytest.mark.parametrize("header", [b"caretrace.journal/%d\n" % number for number in (1, 2, 3)])
 def test_a_file_that_follows_the_specification_is_replayed(north: North, header: bytes) -> None:
     with north.running():
         with SCHEMA.transaction(north.events) as file:

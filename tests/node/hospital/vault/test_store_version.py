@@ -20,20 +20,20 @@ def version_of(store):
         return database.execute("PRAGMA user_version").fetchone()[0]
 
 
-def test_a_new_store_has_version_7_also_after_a_restore_and_a_repair_and_its_backup_has_schema_9(tmp_path):
+def test_a_new_store_has_version_8_also_after_a_restore_and_a_repair_and_its_backup_has_schema_10(tmp_path):
     north = Hospital(tmp_path)
     with closing(north.book), closing(north.store):
         backup = north.back_up().name
     north.restore(backup, home := Home(tmp_path / "restored"))
     restored = north.data_keys(home).store
 
-    assert BackupFolder(tmp_path / "backups").load(backup).schema == "caretrace.backup-set/9"
-    assert version_of(north.store) == version_of(restored) == 7
+    assert BackupFolder(tmp_path / "backups").load(backup).schema == "caretrace.backup-set/10"
+    assert version_of(north.store) == version_of(restored) == 8
     rebuild_database(restored.place)
-    assert version_of(restored) == 7
+    assert version_of(restored) == 8
 
 
-@pytest.mark.parametrize("version", range(7))
+@pytest.mark.parametrize("version", range(8))
 def test_a_store_of_a_lower_version_and_its_backup_open_with_their_marks(tmp_path, version):
     north = Hospital(tmp_path)
     with closing(north.book), closing(north.store):
@@ -50,4 +50,4 @@ def test_a_store_of_a_lower_version_and_its_backup_open_with_their_marks(tmp_pat
     for home in (north.home, restored):
         with closing(CustodyStore(StorePaths.of(home, Config(name="north", listen=())))) as store:
             assert dict(store.rows(strict=True)) == rows
-            assert version_of(store) == 7
+            assert version_of(store) == 8
