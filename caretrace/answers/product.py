@@ -325,11 +325,42 @@ class QuarantinedPacks(Struct, kw_only=True):
     serials: Omittable[list[str]] = UNSET
 
 
+class SuspectSighting(Struct, kw_only=True):
+    """A ``member``'s report of a pack, with its verdict there. This member's own may be ``waiting_for`` receivers."""
+
+    member: str
+    verdict: str
+    time: Time
+    waiting_for: list[str]
+
+
+class SuspectCode(Struct, kw_only=True):
+    """What is printed on packs that may be fakes, and its reports, the newest first. ``expiry`` is ``YYMMDD``."""
+
+    gtin: str
+    serial: str | None
+    lot: str | None
+    expiry: str | None
+    reports: list[SuspectSighting]
+
+
+class SuspectReceipt(Struct, kw_only=True):
+    """The reported ``verdict``, the members that were ``told``, and the ``silent`` ones, for which the report waits."""
+
+    verdict: str
+    told: list[str]
+    silent: list[str]
+
+
 class QuarantineList(Struct, kw_only=True):
     """The quarantines without a decision, in the blocks ``from`` a height on."""
 
     quarantines: list[QuarantinedPacks]
     from_: int = msgspec.field(name="from")
+    suspect: Omittable[list[SuspectCode]] = UNSET
+    """The codes that this member has reported, or that were reported to it, the newest first."""
+    suspect_incomplete: Omittable[bool] = UNSET
+    """Damage hides some of these reports."""
 
 
 class CounterVerdict(Struct, kw_only=True):

@@ -31,6 +31,15 @@ class OneLot(Struct, frozen=True):
     lot: str
 
 
+class SuspectPack(Struct, forbid_unknown_fields=True, frozen=True):
+    """What is printed on a pack that may be a fake: at least its serial number or its lot. ``expiry`` is ``YYMMDD``."""
+
+    gtin: str
+    serial: str | None = None
+    lot: str | None = None
+    expiry: Annotated[str, Meta(pattern=r"^[0-9]{6}$", max_length=6)] | None = None
+
+
 class OneQuarantine(Struct, frozen=True):
     """The whole id of a quarantine."""
 
@@ -146,6 +155,7 @@ class OneRecall(Struct, forbid_unknown_fields=True, frozen=True):
 
 ENTER_RECALL = Operation("POST /v1/counter/recalls", PublishedRecall, answers.RecallMatches)
 UNDO_RECALL = Operation("POST /v1/counter/recalls/undo", OneRecall, answers.RecallMatches)
+REPORT_SUSPECT = Operation("POST /v1/counter/suspect-packs", SuspectPack, answers.SuspectReceipt)
 PREVIEW_RECALL = Operation("POST /v1/products/recall-preview", Recall, answers.RecallPreview)
 TRACE = Operation("GET /v1/products/trace", OnePack, answers.PackHistory)
 STOCK = Operation("GET /v1/products/stock", NoQuestion, answers.StockList)

@@ -49,6 +49,7 @@ from cli.commands.product.packs import (
 )
 from cli.commands.product.patients import fetch_patient_labels
 from cli.commands.product.queries import fetch_pack_verdict
+from cli.commands.product.suspect_packs import SIGNS_OF_A_FAKE, report_after_scan
 from cli.layout import format_table, is_terminal
 from cli.options import hospital_name, with_read_only_session, with_transaction_session
 from cli.summary import StatusMark, Summary, format_count
@@ -466,13 +467,20 @@ def record_pack_scan(session: Session, pack: PackIdentifier) -> CommandResult:
 
     If another member reports the same pack, one of the two is a copy, and the pack goes into quarantine. If this member
     does not hold the pack, the ledger shows its name. The output and the exit codes are those of product verify, which
-    reports nothing.
+    reports nothing. A pack that may be a fake is also reported as by product report.
     """
-    scanned = run_operation(session, "scan", pack._asdict())
+    try:
+        scanned = run_operation(session, "scan", pack._asdict())
+    except CareTraceError as error:
+        if error.code in ("product.no_series", "product.wrong_lot", "product.wrong_expiry"):
+            error.hint = ". ".join(filter(None, (error.hint, report_after_scan(session, pack))))
+        raise
     if not session.waits:
         return scanned
     seen, _ = fetch_pack_verdict(session, pack)
     both = replace(seen, fields=seen.fields | scanned.fields)
+    if seen.fields.get("answer") in SIGNS_OF_A_FAKE:
+        both = both.with_warnings([report_after_scan(session, pack)])
     return both.followed_by(f"\n\n{render_result(scanned)}" if is_terminal() else f"\n{scanned.text}")
 
 
@@ -530,7 +538,13 @@ def quarantine_packs(
 
     Their manufacturer or a regulator has 24 hours to decide about them with product resolve.
     """
-    return run_operation(session, "quarantine", build_pack_selection(gtin, lot, numbers, quantity) | {"reason": reason})
+    packs = build_pack_selection(gtin, lot, numbers, quantity)
+    try:
+        return run_operation(session, "quarantine", packs | {"reason": reason})
+    except CareTraceError as error:
+        if error.code == "product.no_series":
+            error.hint = "; ".join(filter(None, (error.hint, "if a pack really has it: caretrace product report")))
+        raise
 
 
 @click.command("resolve", cls=CliCommand, example="caretrace product resolve q-mfrgg --finding cleared --node maker")

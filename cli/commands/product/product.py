@@ -9,7 +9,7 @@ _SECTIONS = {
     "Manufacture": ("commission", "uncommission", "correct-lot"),
     "Ship and receive": ("pack", "unpack", "ship", "shipments", "receive", "cancel", "lost"),
     "Dispense": ("dispense", "implant", "implants", "correct-implant", "issue", "return", "decommission", "undo"),
-    "Recall and quarantine": ("recall", "undo-recall", "quarantine", "cases", "case", "resolve"),
+    "Recall and quarantine": ("recall", "undo-recall", "report", "quarantine", "cases", "case", "resolve"),
     "Name products": ("import", "names"),
     "Exchange events": ("capture", "events"),
 }
@@ -44,6 +44,7 @@ _SECTIONS = {
         "quarantine": "cli.commands.product.operations:quarantine_packs",
         "recall": "cli.commands.product.recalls:recall_lot_or_packs",
         "receive": "cli.commands.product.operations:receive_shipment",
+        "report": "cli.commands.product.suspect_packs:report_suspect_pack",
         "resolve": "cli.commands.product.operations:resolve_quarantine",
         "return": "cli.commands.product.operations:accept_returned_pack",
         "rights": "cli.commands.product.queries:list_prefixes_and_regulators",

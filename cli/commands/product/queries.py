@@ -43,6 +43,7 @@ from cli.commands.product.packs import (
     single_pack_options,
 )
 from cli.commands.product.patients import fetch_patient_labels
+from cli.commands.product.suspect_packs import format_suspect_codes
 from cli.layout import format_action_or_status, format_field_name, format_fields, format_table, short_id
 from cli.options import FILE, with_read_only_session
 from cli.summary import StatusMark, Summary, format_count, format_local_time
@@ -311,7 +312,10 @@ def show_quarantine(session: Session, quarantine_id: str) -> CommandResult:
 @click.option("--overdue", is_flag=True, help="Only packs whose manufacturer is late.")
 @with_read_only_session
 def list_open_quarantines(session: Session, overdue: bool) -> CommandResult:
-    """List packs in quarantine whose manufacturer has not decided yet, the most urgent first."""
+    """List packs in quarantine whose manufacturer has not decided yet, the most urgent first.
+
+    Below them are the codes of the packs that were reported as possible fakes, by this member or to it.
+    """
     found, fields = call_operation(session, operations.QUARANTINES, operations.QuarantinesQuestion(overdue))
     rows = [
         [
@@ -325,7 +329,11 @@ def list_open_quarantines(session: Session, overdue: bool) -> CommandResult:
     lowest = found.from_
     gap = f"\n\nthis node does not know quarantines from before block {lowest}: ask the node of another member"
     sentence = f"{format_count(len(rows), 'quarantine waits', 'quarantines wait')} for a decision."
-    return CommandResult(fields, text).listing(rows, sentence).followed_by(gap * (lowest > 1))
+    return (
+        CommandResult(fields, text)
+        .listing(rows, sentence)
+        .followed_by(gap * (lowest > 1) + format_suspect_codes(found))
+    )
 
 
 def _first_serials(case: answers.QuarantinedPacks) -> str:
@@ -359,7 +367,7 @@ _LAST_S = int(datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC).timestamp())
 # By the response's ``answer``, which is more exact, or else by its ``verdict``. The pharmacy's pages have their own
 # texts, in ``node/web/words/pharmacy_en.js`` and ``pharmacy_de.js``.
 _TO_DO = {
-    "unknown": "put it aside and tell the manufacturer: the ledger knows no such pack",
+    "unknown": "put it aside and tell the manufacturer: the ledger knows no such pack (caretrace product report)",
     "wrong-lot": "read lot and serial number again; if they are right, put the pack aside and tell the manufacturer",
     "wrong-expiry": "read the expiry again; if it is right, put the pack aside and tell the manufacturer",
     "expired": "put it aside",

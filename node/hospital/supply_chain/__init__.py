@@ -21,6 +21,7 @@ names it: its series and its number in it. A *holding* is loose stock, a contain
 | ``recall_plan`` | works out which packs a recall on the ledger names, also for its preview |
 | ``lot_stock`` | chooses packs for goods that have only a lot |
 | ``verification`` | verifies a pack |
+| ``suspect_packs`` | reports a pack that may be a fake to its manufacturer and the regulators |
 | ``tracing``, ``sales`` | traces a pack's chain of custody, and finds to whom this member has sold packs |
 | ``inventory`` | lists stock, shipments, recalls and quarantines |
 | ``arrivals`` | lists what a pharmacy can receive and unpack |

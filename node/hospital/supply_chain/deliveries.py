@@ -137,8 +137,9 @@ class PartnerMessageWorker(Worker[bytes]):
 
     @override
     async def pending_jobs(self) -> list[bytes]:
-        """Return the subjects of all stored messages."""
-        return [each.subject for each in self._stock_store.outbox.outgoing()]
+        """Return the subjects of the stored messages. ``suspect_packs`` sends its own."""
+        services = (DELIVERY_SERVICE.name, REPORT_SERVICE.name)
+        return [each.subject for each in self._stock_store.outbox.outgoing() if each.service in services]
 
     @override
     async def work(self, keys: Sequence[bytes]) -> list[bytes]:
@@ -148,7 +149,7 @@ class PartnerMessageWorker(Worker[bytes]):
         for each in self._stock_store.outbox.outgoing():
             if each.subject in subjects:
                 if await self._is_finished(each):
-                    self._stock_store.outbox.remove_from_outbox(each.number)
+                    self._stock_store.outbox.remove(each)
                 else:
                     unfinished.append(each.subject)
         return unfinished

@@ -44,6 +44,7 @@ from node.hospital.supply_chain.sending import CommitWaiter, TransactionSubmitte
 from node.hospital.supply_chain.serials import SerialListStore, SerialListSyncWorker
 from node.hospital.supply_chain.stock import StockLocator
 from node.hospital.supply_chain.stock_store.store import StockStore
+from node.hospital.supply_chain.suspect_packs import SuspectReportStore, SuspectReportWorker
 from node.hospital.supply_chain.tracing import PackTracer
 from node.hospital.supply_chain.verification import PackVerifier
 from node.hospital.vault.data_keys import DataKeyStore
@@ -115,8 +116,15 @@ class SupplyChainComponents:
         self.lost_arrivals = LostArrivalWorker(
             context, self.stock_store, self.stock, recipients, self.deliveries, self.reports.rescan
         )
+        self.suspect_reports = SuspectReportWorker(context, self.stock_store, SuspectReportStore(data_keys))
         self.services = collect_peer_handlers(
-            self.lists, submitter, self.deliveries, self.partial_shipments, self.implant_sharing, self.lost_arrivals
+            self.lists,
+            submitter,
+            self.deliveries,
+            self.partial_shipments,
+            self.implant_sharing,
+            self.lost_arrivals,
+            self.suspect_reports,
         )
         self.sales = SalesHistory(context, self.stock_store, self.lot_stock)
         self.trace = PackTracer(ledger, self.stock_store, self.stock, self.sales)
@@ -160,6 +168,7 @@ class SupplyChainComponents:
             self.handovers,
             self.late_dispensings,
             self.lost_arrivals,
+            self.suspect_reports,
             self.outbox,
         )
 

@@ -32,6 +32,6 @@ class PartnerOutbox:
         """Return the pending messages, the oldest first."""
         return [OutboxMessage(*row) for row in self._file.rows("SELECT * FROM outbox ORDER BY number")]
 
-    def remove_from_outbox(self, number: int) -> None:
-        """Remove a message that was sent, or can no longer be sent."""
-        self._file.write("DELETE FROM outbox WHERE number = ?", [(number,)])
+    def remove(self, message: OutboxMessage) -> None:
+        """Remove a message that was sent, or can no longer be sent. If it is gone, a new one may have its number."""
+        self._file.write("DELETE FROM outbox WHERE (number, member, service, subject) = (?, ?, ?, ?)", [message[:4]])

@@ -6,7 +6,7 @@ import { parseDid } from '../../js/bytes.js';
 import { get, post } from '../../js/node.js';
 import { listen } from '../../js/wedge.js';
 import { words } from '../../words/words.js';
-import { html, render } from '../template.js';
+import { html, omitted, render } from '../template.js';
 import { h } from '../view.js';
 import { custodyPart } from './custody.js';
 import { feedOf, framed } from './frame.js';
@@ -14,6 +14,7 @@ import { noticeList } from './notices.js';
 import { nextStep, packList, recipientBar } from './pack_list.js';
 import { recipientSearch, wardChoice } from './recipient.js';
 import { camera, scannerSetup } from './scanners.js';
+import { reportButton } from './suspect_report.js';
 import { Till } from './till.js';
 import { verdict } from './verdict.js';
 
@@ -61,6 +62,14 @@ const tillOf = ({ me, names }, draw, noticesChanged) => new Till({
   },
 });
 
+/**
+ * Nobody in this network can be told of a pack whose manufacturer is no member.
+ * @param {Here} here
+ * @param {Till} till
+ */
+const reportOf = (here, { display: { found } }) =>
+  (found?.gtin && found.colour === 'red' && !('may_give_unverified' in found) ? reportButton(here, found) : omitted);
+
 /** @param {Here} here */
 export async function show(here) {
   const field = h('input', { id: 'scan', autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' });
@@ -71,7 +80,7 @@ export async function show(here) {
   const till = tillOf(here, draw, () => notices.reload().catch(() => null));
   let [drawn, isRestored] = [till.display, false];
   function draw() {
-    render(html`${recipientBar(here, till)}${verdict(here, till)}${nextStep(here, till)}`, answer);
+    render(html`${recipientBar(here, till)}${verdict(here, till)}${reportOf(here, till)}${nextStep(here, till)}`, answer);
     render(packList(here, till), list);
     custody.showOf(till.display.found);
     if (isRestored || till.rows.length) kept.write(till.kept);

@@ -13,6 +13,7 @@ import { askToMove, QUESTIONS } from './implant_questions.js';
 import { identityOf, patientBar } from './patient_bar.js';
 import { recipientSearch } from './recipient.js';
 import { camera, scannerSetup } from './scanners.js';
+import { reportButton } from './suspect_report.js';
 import { mayBeBooked } from './till.js';
 import { packFacts, verdictBox } from './verdict.js';
 
@@ -287,9 +288,10 @@ export async function show(here) {
     state: { ...ready, ward: null },
     listRequests: 0,
     update(changes) {
-      const { patient } = Object.assign(page.state, changes);
+      const { patient, device } = Object.assign(page.state, changes);
       render(patient ? chosenPatient(page, patient, leave) : search, head);
-      render(html`${verdict(page.state)}${recordForm(page)}${unrecordedList(page.state)}`, answer);
+      const report = device && colourOf(device.answer) === 'red' ? reportButton(here, device) : omitted;
+      render(html`${verdict(page.state)}${report}${recordForm(page)}${unrecordedList(page.state)}`, answer);
       render(listOf(page), list);
     },
   };

@@ -30,6 +30,7 @@ from node.hospital.people.linked_charts import ChartLink
 from node.hospital.people.mpi_store import MpiStore
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.supply_chain.labels import PackLabel
 from node.hospital.supply_chain.recipient_store import GivenItem
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
@@ -76,6 +77,7 @@ class FullHospital(Merger):
             GivenItem(gtin=GTIN, lot="A-17", serial="0042", patient=PIA.key, is_implant=True)
         )
         north.supply_chain.local_recalls.enter(PublishedRecall(gtin=GTIN, lots=["A-17"], level=1, reference="17"), b"")
+        north.supply_chain.suspect_reports.record(PackLabel(GTIN, "A-17", "9999"), "unknown")
         InboxStore(north.data_keys).add(example_of(InboxEntry, mrns=(MRN,)), f"PID|||4711||{PERSON.family}".encode())
         await self._identify_pia()
         await self._give_pia_an_account()
