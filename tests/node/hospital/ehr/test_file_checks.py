@@ -7,6 +7,7 @@ from hashlib import sha1, sha256
 
 import pytest
 
+from node import http_client
 from node.formats.analysis.file_links import FileLink
 from node.hospital.ehr.fhir.client import EhrClient, EhrError
 from node.hospital.ehr.fhir.linked_files import fetch_file
@@ -18,6 +19,7 @@ from tests.support.ehr_network import ehr_town
 from tests.support.fhir_gateways import PIA
 from tests.support.fixtures.ehr_sync_fixtures import copy
 from tests.support.mock_ehr import entry, mock_ehr
+from tests.support.tls_proxy import make_certificate, tls_front
 
 TEXT, HTML, JSON, PDF = "text/plain", "text/html", "application/json", "application/pdf"
 LETTER = b"<p>Stop warfarin.</p>"
@@ -95,6 +97,24 @@ def test_a_reply_is_the_file_only_if_it_fits_its_attachment(fetch, url, case):
 
 def test_another_binary_than_the_requested_one_is_refused(fetch):
     assert "another Binary" in fetch("Binary/b1", [TEXT], binary(LETTER, "b2"))
+
+
+def test_the_systems_authorities_count_for_a_host_of_files_but_not_for_the_ehr(tmp_path, monkeypatch):
+    for folder in ("hospital", "system"):
+        (tmp_path / folder).mkdir()
+        certificate = make_certificate(tmp_path / folder, "localhost")
+    monkeypatch.setattr(http_client, "trust_system_authorities", lambda tls: tls.load_verify_locations(certificate))
+    with mock_ehr() as server, tls_front(certificate, int(server.origin.rpartition(":")[2])) as port:
+        host = f"https://localhost:{port}"
+        link = FileLink(server.signed_link(LETTER).replace(server.origin, host), TEXT)
+
+        def fetch_with(ehr):
+            settings = EhrSettings(fhir=f"{ehr}/fhir", ca="hospital/front.pem", file_origins=(host,))
+            return fetch_file(EhrClient(Home(tmp_path), settings, lambda: 0, print), "DocumentReference/d1", link)
+
+        assert fetch_with(server.origin).hash == SHA1.hexdigest()
+        with pytest.raises(EhrError, match="CERTIFICATE_VERIFY_FAILED"):
+            fetch_with(host)
 
 
 @pytest.fixture

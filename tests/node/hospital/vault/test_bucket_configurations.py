@@ -335,6 +335,18 @@ def test_a_store_behind_a_private_authority_is_trusted_once_that_is_named(server
             open_bucket(Home(tmp_path), replace_ca(settings, name), environment)
 
 
+def test_a_certificate_of_a_plain_openssl_command_is_refused_with_its_cause(
+    server: ObjectStore, tmp_path: Path
+) -> None:
+    certificate = make_certificate(tmp_path, "localhost", is_authority=True)
+    environment = {"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "secret"}
+    with tls_front(certificate, int(server.endpoint.rpartition(":")[2])) as front:
+        settings = BucketSettings(url="s3://records/ca", endpoint=f"https://localhost:{front}", ca="front.pem")
+
+        with pytest.raises(VaultUnreachableError, match="CA:FALSE"):
+            open_bucket(Home(tmp_path), settings, environment).check()
+
+
 def replace_ca(settings: BucketSettings, name: str) -> BucketSettings:
     return BucketSettings(url=settings.url, endpoint=settings.endpoint, ca=name)
 
