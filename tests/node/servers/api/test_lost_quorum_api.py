@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from caretrace.protocol.access import RequestAccess
+from caretrace.protocol.access import ReceiveAccess, RequestAccess
 from caretrace.protocol.consent import Revoke
 from node.hospital.member.quorum import QuorumWatch
 from node.servers.api import ledger
@@ -13,9 +13,12 @@ from tests.support.hospitals import BEN, PIA
 from tests.support.signing_clients import By, letting_people_in
 
 
-async def test_a_read_names_the_lost_quorum_and_a_revocation_keeps_waiting(chain, north, tmp_path, monkeypatch):
+@pytest.mark.parametrize(
+    "step", [("access.request", RequestAccess(bytes(32), "TREAT")), ("access.received", ReceiveAccess(bytes(32)))]
+)
+async def test_a_read_names_the_lost_quorum_and_a_revocation_keeps_waiting(chain, north, tmp_path, monkeypatch, step):
     monkeypatch.setattr(ledger, "QUORUM_EVERY_S", 0.01)
-    read = chain.sign("access.request", RequestAccess(bytes(32), "TREAT"), [BEN], "south")
+    read = chain.sign(*step, [BEN], "south")
     revocation = chain.sign("consent.revoke", Revoke(bytes(32)), [PIA])
     chain.held = [read, revocation]
 
