@@ -96,7 +96,7 @@ def measure(network: RunningNetwork, name: str, allergy: str) -> dict:
 
         def add() -> float:
             began = time.monotonic()
-            north.records.add(path, patient="ola", category="document")
+            north.records.add(path, patient="ola", category="document", new=True)
             seconds = time.monotonic() - began
             time.sleep(AFTERWARDS_S)
             return round(seconds, 1)

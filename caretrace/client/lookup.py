@@ -71,7 +71,8 @@ def find_did(session: Session, name_or_did: str, *, by_whole_name: bool = True) 
         if not may_be_mrn:
             raise
         detail = f"{error}; nor does {member} name a chart with this MRN"
-        raise CareTraceError(error.code, detail, exit_code=error.exit_code, hint=error.hint) from None
+        hint = "check the MRN. A patient without a chart gets one by: caretrace patient register --without-key MRN"
+        raise CareTraceError(error.code, detail, exit_code=error.exit_code, hint=hint) from None
 
 
 def find_did_by_mrn(session: Session, mrn: str, by: str = "", *, may_be_held: bool = False) -> str | None:

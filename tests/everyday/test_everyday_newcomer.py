@@ -137,7 +137,7 @@ def test_a_file_that_fails_is_named_and_says_which_were_added_before(shared, cha
     result = json.loads(shared.run("record", "add", *files, *chart.options, "--json").stdout)
 
     assert "stopped at file 2 of 3, after adding 1 file: b.txt: " in result["error"]["message"]
-    assert "leave out the files before b.txt" in result["error"]["hint"]
+    assert "no file is added twice" in result["error"]["hint"]
     assert [each["name"] for each in result["records"]] == ["a.txt"]
 
 
@@ -357,6 +357,34 @@ def test_the_same_content_under_another_name_gets_a_notice(shared, chart):
     assert f"more than once: it is also {first}" in again.stderr
 
 
+def test_a_repeated_command_adds_no_file_twice(shared, chart, monkeypatch):
+    for limit in ("SMALL_BYTES_MAX", "RESOURCE_BYTES_MAX"):  # The node encrypts a larger file as it arrives.
+        monkeypatch.setattr(f"node.hospital.records.ingest.service.{limit}", 100_000)
+    files = [chart.file("scan.jpg", PICTURE), chart.file("large.bin", bytes(range(256)) * 10_000)]
+
+    def add(*options):
+        return [each["record"] for each in shared.ask("record", "add", *files, *chart.options, *options)["records"]]
+
+    first = add()
+
+    assert add() == first
+    assert shared.run("record", "add", *files, *chart.options).stderr.count("the chart has this already") == 2
+
+
+@pytest.mark.parametrize("options", [("--new",), ("--date", "2026-01-02"), ("--sensitivity", "PSY")])
+def test_the_same_file_is_a_second_record_if_the_command_says_more_about_it(chart, options):
+    assert chart.add("scan.jpg", PICTURE) != chart.add("scan.jpg", PICTURE, *options)
+
+
+@pytest.mark.parametrize("options", [(), ("--dry-run",)])
+def test_a_file_for_an_mrn_without_a_chart_is_refused_with_the_way_to_register_her(shared, chart, options):
+    refused = shared.run(
+        "record", "add", chart.file("scan.jpg", PICTURE), "--patient", "998877", "--node", "north", *options
+    )
+
+    assert (refused.exit_code > 0, "patient register --without-key" in refused.stderr) == (True, True)
+
+
 def potassium(**more):
     """Return a result as a FHIR file."""
     result = {"resourceType": "Observation", "status": "final", "code": {"text": "potassium"}, "valueString": "6.4"}
@@ -365,7 +393,7 @@ def potassium(**more):
 
 @pytest.mark.parametrize("content", [b"Dear Otto", potassium()], ids=["text", "fhir"])
 def test_another_persons_file_is_closed_however_often_it_was_added(shared, chart, library, content):
-    named, current, withdrawn, corrected = (chart.add("letter", content) for _ in range(4))
+    named, current, withdrawn, corrected = (chart.add("letter", content, "--new") for _ in range(4))
     shared.ask("record", "withdraw", withdrawn, "--node", "north")
     correction = library.records.amend(corrected, b"Dear Pia")
 
@@ -400,7 +428,7 @@ def test_a_closed_file_that_is_added_again_stays_open_when_the_right_patient_is_
 def test_the_patients_own_equal_result_is_named_and_stays_open(shared, chart, library, own, misfiled):
     kept = chart.add("result", *own)
 
-    closed = shared.ask("record", "withdraw", chart.add("result", *misfiled), "--wrong-patient", "--node", "north")
+    closed = shared.ask("record", "withdraw", chart.add("other", *misfiled), "--wrong-patient", "--node", "north")
 
     assert (closed["current_copies"], "closed_copies" in closed) == ([kept], False)
     assert not library.records.read(kept).entered_in_error
@@ -420,7 +448,7 @@ def test_another_persons_message_that_was_added_twice_leaves_no_result_open(shar
 
 
 def test_a_correction_and_a_withdrawal_name_the_copies_that_still_count(shared, chart, library, caplog):
-    first, second, third = (chart.add("result.txt", b"potassium 41") for _ in range(3))
+    first, second, third = (chart.add("result.txt", b"potassium 41", "--new") for _ in range(3))
     corrected = chart.file("result.txt", b"potassium 4.1")
 
     amended = shared.run("record", "amend", first, corrected, "--node", "north")
@@ -469,7 +497,7 @@ def test_an_added_resource_corrects_its_record_and_a_repeat_adds_nothing(shared,
     old = shared.run("record", "add", chart.file("old.json", result("final", "7.7")), *chart.options)
 
     assert (repeated.id, repeated.duplicate_of, corrected["amends"]) == (first.id,) * 3
-    assert (old.exit_code, "--new" in old.stderr) == (1, True)
+    assert (old.exit_code, "the chart has a later version" in old.stderr) == (0, True)
     assert chart.add("old.json", result("final", "7.7"), "--new") not in (first.id, corrected["record"])
 
 

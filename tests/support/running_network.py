@@ -226,9 +226,11 @@ class RunningNetwork:
         path = self.folder / "result.json"
         path.write_text('{"resourceType": "Observation", "status": "final"}')
         arguments = ("record", "add", str(path), "--patient", patient, "--category", "laboratory", "--node", node)
-        record: str = self.ask(*arguments)["record"]
+        added = self.ask(*arguments)
+        if "transaction" not in added:  # She has it already. Old releases add it anyway, and lack the option.
+            added = self.ask(*arguments, "--new")
         self.settle()
-        return record
+        return str(added["record"])
 
 
 @contextmanager

@@ -106,7 +106,9 @@ class _Upload(NamedTuple):
 @click.option("--date", "days", metavar="YYYY-MM-DD", type=CLINICAL_DATE, help="The clinical day, month or year.")
 @click.option("--name", metavar="NAME", help="The file name that readers get; '' for none.  [that of FILE]")
 @encoding_option
-@click.option("--new", "is_new", is_flag=True, help="Make a second record, although the chart has the resource's id.")
+@click.option(
+    "--new", "is_new", is_flag=True, help="Make a second record, although the chart has this file, or its id."
+)
 @click.option("--dry-run", is_flag=True, help="Show how each file would be classified; store nothing.")
 @reingest_options
 @with_transaction_session
@@ -134,7 +136,8 @@ def add_record(
     A FHIR resource with the id or an identifier of a stored record is compared with it: a correction becomes its next
     version, and a repeat adds nothing.
 
-    If the patient has a record with this content, the new one gets its labels. If they have erased it, it is refused.
+    A file with the name, content and date of a stored record adds nothing either, so the command can be repeated. Under
+    another name, the new record gets that one's labels. If the patient has erased the content, it is refused.
 
     FILE may be - for standard input, or a folder with a DICOM study, which is stored as a zip archive. With several
     files, --json lists their results under "records".
@@ -144,9 +147,10 @@ def add_record(
     if name and len(paths) > 1:
         raise usage_error("--name is for one file")
     uploads = [_prepare(path, name, encoding, stated) for path in paths]
-    if dry_run:
-        return _dry_run_result(uploads)
     patient = find_did(session, who)
+    if dry_run:
+        session.member_of(patient)
+        return _dry_run_result(uploads)
     query = build_reingest_query(session, again, basis) | {"by": by} if again or basis else {}
     query["is_new"] = is_new
     if len(uploads) == 1:
@@ -239,7 +243,7 @@ def _add_one(
     notes = [*map(str, made.changes or ())]
     if not made.transaction:
         note = "\n".join([describe_comparison(made), *notes])
-        return CommandResult({"record": made.record or None} | changes, made.record or "", note)
+        return CommandResult({"record": made.record or None, "answer": made.answer} | changes, made.record or "", note)
     # Wait the full time for the commit, however long the upload took.
     added = await_commit_result(
         session,
@@ -292,7 +296,10 @@ def _add_several(session: Session, uploads: Sequence[_Upload], patient: str, who
             error.message = (
                 f"stopped at file {number} of {len(uploads)}, after adding {done}: {upload.title}: {error.message}"
             )
-            if error.facts.get("pending"):
+            if not query["is_new"] and all(each.name for each in uploads):
+                advice = "the command can be repeated: no file is added twice"
+                error.hint = "" if error.facts.get("pending") else error.hint
+            elif error.facts.get("pending"):
                 # The node has stored this file, so it must not be repeated either.
                 left = len(uploads) - number
                 advice = f"still to add: the {format_count(left, 'file')} after {upload.title}" if left else ""
@@ -307,6 +314,9 @@ def _add_several(session: Session, uploads: Sequence[_Upload], patient: str, who
         notes += [f"{upload.title}: {line}" for line in added.note.splitlines()]
     table = format_table(["RECORD", "FILE", "CATEGORY"], rows, "")
     verb = "Added" if session.waits else "Sent"
+    known = sum("answer" in each for each in records)
+    count = format_count(len(records) - known, "file")
+    rest = f" It had {known:,} already." if known else ""
     return CommandResult({"records": records}, table, "\n".join(notes)).with_summary(
-        lambda: Summary(f"{verb} {len(records):,} files to {describe_chart(session, patient, who)}.", body=table)
+        lambda: Summary(f"{verb} {count} to {describe_chart(session, patient, who)}.{rest}", body=table)
     )

@@ -9,6 +9,7 @@ her. A DID is the exception: it resolves even if this hospital has no MRN for it
   reference has an unknown id and an identifier, the identifier decides. If both name different patients, it is refused.
 * A new MRN is stored only beside a DID or in a merge, and only for a caller with the scope. The node first compares
   name and birth date with those that it knows. ``X-CareTrace-Confirm`` overrides a conflict.
+* A Patient with only unknown MRNs gets a chart without a key, if the hospital registers such patients.
 * A record remembers the MRNs by which its sender named the patient (``named_by``). If one was linked to the wrong DID,
   a conditional PUT with the right DID moves the MRN and these records.
 * A transferred patient may have two DIDs here: the hospital's unclaimed chart with the MRN, and her own, which she has
@@ -32,7 +33,7 @@ from urllib.parse import quote, unquote
 import msgspec
 from starlette.responses import Response
 
-from caretrace.answers.patient_names import MergedPatient
+from caretrace.answers.patient_names import FileRegistration, MergedPatient
 from caretrace.keys.did import is_did
 from node.formats.fhir.elements import URI_SYSTEM, objects_at, without_empty_elements
 from node.formats.fhir.mrn import DESK_SYSTEM, Mrn, is_resource_id
@@ -67,6 +68,7 @@ from node.servers.gateway.requests import (
 _REMEMBERED_MAX = 4096
 _NUMBERS = "/v1/patient-numbers"
 _NUMBERS_MAX = 64
+_NOT_REGISTERED = ("registration.off", "registration.version", "registration.incomplete")
 _CONFIRM = "x-caretrace-confirm"
 _REASON = "x-caretrace-reason"
 _BY_ID = re.compile(r"(?:Patient/)?([A-Za-z0-9.-]{1,64})(?:/_history/[A-Za-z0-9.-]+)?")
@@ -293,9 +295,9 @@ def _known(found: LocalPatient | None, said: str) -> LocalPatient:
 
 
 async def create_patient(request: FhirRequest) -> Response:
-    """Store which DID an MRN of this hospital belongs to."""
+    """Store which DID an MRN of this hospital belongs to, or register the patient without a key."""
     resource = parse_request_resource(request.body, "Patient")
-    _require_mrn_and_did(resource)
+    _require_mrn(resource)
     patient = await _identify(request, [resource], may_link=True)
     return stored_resource_response(request, patient.resource, 201, _changes_header(patient))
 
@@ -325,7 +327,7 @@ async def update_patient(request: FhirRequest) -> Response:
         own = [each["other"] for each in known.merge_elements["link"]]
         resource = resource | {"link": [e for e in objects_at(resource, "link") if e.get("other") not in own]}
     if known is None:
-        _require_mrn_and_did(resource)
+        _require_mrn(resource)
     elif request.id and not did:
         resource = resource | {"identifier": [*objects_at(resource, "identifier"), *known.resource["identifier"][-1:]]}
     # A conditional update whose MRN is linked to another DID than the one in the resource.
@@ -382,11 +384,9 @@ async def _move(request: FhirRequest, did: str, identifiers: Sequence[str]) -> _
             return msgspec.structs.replace(page, moved=tuple(moved))
 
 
-def _require_mrn_and_did(resource: Resource) -> None:
-    identifiers = identifiers_of(resource)
-    # After a merge, one of the MRNs is known, and gives the DID.
-    if not _without_did(identifiers) or not (find_did_identifier(identifiers) or merge_links_of(resource)):
-        detail = f"give the MRN and the patient's DID, an identifier with the system {URI_SYSTEM}"
+def _require_mrn(resource: Resource) -> None:
+    if not _without_did(identifiers_of(resource)):
+        detail = f"give the patient's MRN, and her DID if she has one, as an identifier with the system {URI_SYSTEM}"
         raise ProblemError(422, "patient.unknown", detail, field="identifier")
 
 
@@ -445,6 +445,8 @@ async def _identify(
         patient = LocalPatient(patient=did)
     elif is_linked and merges and dids:
         patient = await _by_did(request, *dids)
+    elif may_link and not (is_linked or dids):
+        patient = await _find_or_register(request, own, people)
     else:
         patient = await _patient_with(request, [*(f"{URI_SYSTEM}|{each}" for each in dids), *own])
     if is_linked:
@@ -471,6 +473,27 @@ async def _identify(
         query = {"patient": patient.patient, "number": patient.named_by} | keep
         return _with_changes(patient, await _compare(request, people, is_update=is_update, merges=(), **query))
     return patient
+
+
+async def _find_or_register(request: FhirRequest, mrns: Sequence[str], people: Sequence[Resource]) -> LocalPatient:
+    """Return the patient with these MRNs. If this hospital knows none of them, register her without a key."""
+    try:
+        return await _patient_with(request, mrns)
+    except ProblemError as problem:
+        if problem.code != "patient.unknown":
+            raise
+        unknown = problem
+    numbers = [each for each in mrns if all(Mrn.parse(each))][:_NUMBERS_MAX]
+    if not numbers:
+        raise unknown
+    try:
+        chart = await request.post("/v1/patient-files", FileRegistration, {"numbers": numbers, "people": people})
+    except ProblemError as problem:
+        if problem.code not in _NOT_REGISTERED and problem.status != 403:
+            raise
+        detail = f"{unknown.detail}, and cannot register her without one ({problem.detail})"
+        raise ProblemError(422, unknown.code, detail, field="identifier", hint=unknown.hint) from None
+    return await _by_did(request, chart.patient)
 
 
 async def _first_known(request: FhirRequest, identifiers: Sequence[str]) -> LocalPatient | None:

@@ -212,6 +212,7 @@ def _identifier_in(query: Sequence[tuple[str, str]], status: int, field: str) ->
 UNCLEAR = "record.unclear"
 COMMIT_S = 30.0
 # One request to the node waits this long for the commit. They are repeated for ``COMMIT_S``.
+_AGAIN_S = 30
 _COMMIT_WAIT_S = 5
 
 _HOW_TO_BE_PERMITTED = (
@@ -374,7 +375,9 @@ class PreparedResource:
 
         An update keeps the id. Only documents have an id for each version, as a correction by POST has.
         """
-        is_created = made.answer in ("different", "moved") if self.write.put else bool(made.transaction)
+        # A repeat has a transaction too, while its record is not committed yet.
+        is_stored = bool(made.transaction) and made.answer not in ("same", "older")
+        is_created = made.answer in ("different", "moved") if self.write.put else is_stored
         name = made.record
         if self.write.put and self.kind != DOCUMENT and not is_created:
             name = self.write.record or made.first
@@ -560,8 +563,11 @@ async def _await_commit(request: FhirRequest, made: UploadResult) -> None:
         try:
             outcome = await request.get(f"/v1/transactions/{made.transaction}", Json, wait=_COMMIT_WAIT_S)
         except ProblemError as problem:
-            if problem.code != "tx.not_committed" or trio.current_time() > deadline:
+            if problem.code != "tx.not_committed":
                 raise
+            if trio.current_time() > deadline:
+                hint = "send the request again, without X-CareTrace-New: nothing is stored twice"
+                raise ProblemError(504, problem.code, problem.detail, hint=hint, retry_after_s=_AGAIN_S) from None
     if outcome.get("status") != "ok":
         code = str(outcome.get("status"))
         hint = _HOW_TO_BE_PERMITTED if code == "record.not_permitted" else hint_for_code(code)

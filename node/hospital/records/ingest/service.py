@@ -8,7 +8,7 @@ resource new. ``docs/rules/ingest.md`` has the rules.
 * Its *facts* are the keys by which duplicates are found. They are not the clinical facts of a conversion.
 * A record is known by ``first``, the id of its first version. *Topics* are labels, and the category genetics.
 * A single upload is deduplicated like an import with ``once``, or if a stored record has its id or an identifier. Any
-  other is not planned: it is a new record, or the correction that its sender names.
+  other is not planned: it is a new record, the correction that its sender names, or the *repeat* of a named file.
 * *Twins* are the stored records that such a new record repeats. It inherits their labels and exclusions, so that a
   second upload reveals nothing that the patient has hidden. If she has erased them all, it is refused.
 * A *lost* record is on the ledger, but this node cannot open its content. A content with its digest or its resource's
@@ -108,6 +108,7 @@ from node.hospital.records.ingest.request import (
 from node.hospital.records.ingest.uploads import RecordMetadata, UploadedRecord
 from node.hospital.records.store.derivation_table import ConversionRoleFlags
 from node.hospital.records.store.doubts import SCAN
+from node.hospital.records.store.file_names import find_file_name
 from node.hospital.records.store.id_checks import fingerprint_of
 from node.hospital.records.store.record_identity import SEVERAL, DeliveryOptions
 from node.ledger.contracts.entries import RECORDS, RecordEntry
@@ -443,9 +444,41 @@ class IngestService:
             metadata, guesses = await self._filed(delivery, inherited)
             delivery, metadata = await in_thread(self._after_loss, delivery, metadata, inherited, len(delivery.content))
             metadata = with_categories_of_facts(metadata, delivery.original)
+            if repeat := await self._find_repeat(delivery, metadata, inherited, len(delivery.content)):
+                return repeat
             remember = partial(self._remember, delivery, inherited)
             made = await self._components.uploads.upload(as_chunks(delivery.content), metadata, remember=remember)
         return await self._noted(await self._added(made, metadata, guesses, inherited), options)
+
+    async def _find_repeat(
+        self, delivery: IngestItem, metadata: RecordMetadata, twins: InheritedFromDuplicates, size_bytes: int
+    ) -> IngestResult | None:
+        """Return the record with a file's name, content and days, unless the file has a category or label more."""
+        name = metadata.file_name.name
+        if not (name and twins.equal) or metadata.amends or delivery.how.is_new:
+            return None
+        known = self._components.fact_store
+        uploads = self._components.uploads
+        new = uploads.complete_metadata(metadata)
+
+        def is_repeated(version: bytes) -> bool:
+            stored = uploads.pending_metadata(version) or self._components.held.facts_reader().ledger_summary_of(
+                version
+            )
+            if stored is None or stored.days != new.days or find_file_name(known.data_keys, version).name != name:
+                return False
+            labels = IngestRecordLookup(known, new.patient).topics(known.first_of(version)).all
+            return {*new.categories, *new.sensitivities} <= {*stored.categories, *labels}
+
+        def find() -> IngestResult | None:
+            if (version := next(filter(is_repeated, twins.equal), None)) is None:
+                return None
+            first = known.first_of(version)
+            stored = UploadedRecord(version, uploads.transaction_of(version), size_bytes)
+            number = self._storing.version_number(first, version)
+            return IngestResult(deposited=stored, answer="same", first=first, version=number)
+
+        return await in_thread(find)
 
     async def _has_known_name(self, delivery: IngestItem, size_bytes: int) -> bool:
         """Tell whether a stored record has the id or an identifier of a resource that may be its version."""
@@ -575,6 +608,7 @@ class IngestService:
         guesses = tuple[str, ...]()
         plans = list[IngestPlan]()
         twins = InheritedFromDuplicates()
+        repeat: IngestResult | None = None
         turn = AsyncExitStack()
 
         async def listen() -> AsyncGenerator[bytes]:
@@ -584,7 +618,7 @@ class IngestService:
                 yield piece
 
         async def decide(digest: str, size_bytes: int) -> RecordMetadata | UploadedRecord:
-            nonlocal delivery, about, guesses, twins, once
+            nonlocal delivery, about, guesses, twins, once, repeat
             delivery = await self._outlined(entry, outline, digest)
             once = once or await self._has_known_name(delivery, size_bytes)
             await _accept([delivery], options)
@@ -592,7 +626,8 @@ class IngestService:
                 twins = await self._twins(delivery, size_bytes)
                 about, guesses = await self._filed(delivery, twins)
                 delivery, about = await in_thread(self._after_loss, delivery, about, twins, size_bytes)
-                return about
+                repeat = await self._find_repeat(delivery, about, twins, size_bytes)
+                return UploadedRecord(b"", None, size_bytes) if repeat else about
             # Wait for the lock only now, so that nobody waits for a client that sends slowly.
             await turn.enter_async_context(self._turns.wait(about.patient))
             plans.append(await self._plan([delivery], options, size_bytes))
@@ -611,7 +646,7 @@ class IngestService:
             made = await self._components.uploads.upload(pieces, about, decide=decide, remember=remember)
             if once:
                 return (await self._storing.execute(plans[0], made))[0]
-        return await self._added(made, about, guesses, twins)
+        return repeat or await self._added(made, about, guesses, twins)
 
     async def _outlined(self, entry: IngestEntry, outline: LargeFileOutline | None, digest: str) -> IngestItem:
         async with self._outlines:

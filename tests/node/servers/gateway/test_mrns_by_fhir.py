@@ -56,6 +56,37 @@ async def test_a_patient_with_a_known_number_and_another_name_must_be_confirmed(
     assert (code_of(refused), confirmed) == ("patient.unconfirmed", first)
 
 
+@pytest.mark.parametrize("way", ["POST", "PUT", "transaction"])
+async def test_a_patient_without_a_did_gets_one_chart_if_the_hospital_registers_without_a_key(
+    north: Hospital, nodes: dict[str, MemberNode], way: str
+) -> None:
+    async def send(patient: Any) -> tuple[bool, str]:
+        method, path, sent = {
+            "POST": ("POST", "/Patient", patient),
+            "PUT": ("PUT", f"/Patient?identifier={SYSTEM}|4711", patient),
+            "transaction": ("POST", "", transaction(patient, observation("4711"))),
+        }[way]
+        answer = await north.send(LABORATORY, method, path, json=sent)
+        return answer.is_success, "" if answer.is_success else code_of(answer.json())
+
+    assert await send(person("4711")) == (False, "patient.unknown")
+    nodes["north"].registrar.is_on = True
+    assert await send({name: person("4711")[name] for name in ("resourceType", "id", "identifier")}) == (
+        False,
+        "patient.unknown",
+    )
+
+    assert await send(person("4711")) == (True, "")
+    chart = nodes["north"].mrn_index.owner(f"{SYSTEM}|4711")
+    assert (await send(person("4711")), await send(TUNDE)) == ((True, ""), (False, "patient.unconfirmed"))
+
+    result = observation(
+        "", subject={"identifier": {"system": SYSTEM, "value": "4711"}}, effectiveDateTime="2026-12-19"
+    )
+    await north.ask(LABORATORY, "POST", "/Observation", 201, json=result)
+    assert nodes["north"].mrn_index.owner(f"{SYSTEM}|4711") == chart != PIA.key
+
+
 async def test_a_second_number_is_unknown_until_it_comes_with_the_did(north: Hospital) -> None:
     await north.create_patient("4711")
     sent = transaction(person("88"), observation("88"))

@@ -107,6 +107,29 @@ async def test_a_client_changes_what_it_was_answered_and_may_go_back(north: Hosp
     assert told(late) == (412, "record.outdated", "")
 
 
+@pytest.mark.parametrize("times", [({"issued": AT_EIGHT}, {"issued": AT_NOON}), ({}, {})], ids=["issued", "no times"])
+async def test_a_repeat_of_a_corrected_result_succeeds_by_every_method_and_adds_nothing(
+    north: Hospital, south: Hospital, times: tuple[dict[str, str], ...]
+) -> None:
+    old = result(7.7, id="K-77", **times[0])
+    await send(north, "PUT", "/K-77", old)
+    await send(north, "PUT", "/K-77", result(4.4, id="K-77", status="corrected", **times[1]))
+
+    again = [
+        await send(north, "PUT", "/K-77", old),
+        await send(north, "PUT", "/K-77", old, x_caretrace_new="true"),
+        await send(north, "POST", "", old),
+    ]
+    together = bundle(entry("PUT", "/K-77", old), entry("POST", "", result(5, "2025-12-02")))
+
+    assert {told(each)[:2] for each in again} == {(200, "older")}
+    assert (statuses(await north.ask(LABORATORY, "POST", "", json=together)), await values(south)) == (
+        [200, 201],
+        [5, 4.4],
+    )
+    assert told(await send(north, "PUT", "/K-77", old, if_match='W/"2"'))[:2] == (200, "corrected")
+
+
 async def test_an_update_that_does_not_name_one_record_stores_nothing(north: Hospital, south: Hospital) -> None:
     early, _ = [await send(north, "POST", "", result(*each, **ORDER)) for each in ((1, AT_EIGHT), (2, AT_NOON))]
     await send(north, "PUT", "?identifier=a|b", result(3, "2025-12-02", identifier=[{"system": "a", "value": "b"}]))

@@ -421,7 +421,9 @@ async def test_what_is_sent_again_before_the_ledger_has_decided_is_added_once(
     chain.is_holding = True
     for _ in range(2):
         late = await north.ask(LABORATORY, "POST", "", 504, json=report())
-        await north.ask(LABORATORY, "POST", "/Observation", 504, json=single)
+        alone = await north.send(LABORATORY, "POST", "/Observation", json=single)
+        assert (alone.status_code, alone.headers["retry-after"]) == (504, "30")
+        assert ("send the request again" in alone.text, "do not add" in alone.text) == (True, False)
     chain.is_holding = False
     chain.order_held()
     made = await north.ask(LABORATORY, "POST", "", json=report())
@@ -429,6 +431,27 @@ async def test_what_is_sent_again_before_the_ledger_has_decided_is_added_once(
     assert code_of(late) == "tx.not_committed"
     assert {each["response"]["status"] for each in made["entry"]} == {"200 OK"}
     assert len(chain.kept.block(height + 1).envelopes) == 2
+
+
+@pytest.mark.slow
+async def test_a_repeat_that_waits_for_the_first_deliverys_block_has_created_nothing(
+    north: Hospital, chain: LiveChain, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(record_module, "COMMIT_S", 0)
+    monkeypatch.setattr(record_module, "_COMMIT_WAIT_S", 0.05)
+    single = observation(await north.create_patient("N-1"))
+    chain.is_holding = True
+    await north.ask(LABORATORY, "POST", "/Observation", 504, json=single)
+    await_commit = record_module._await_commit
+
+    async def commit_first(*arguments: Any) -> None:
+        chain.order_held()
+        await await_commit(*arguments)
+
+    monkeypatch.setattr(record_module, "_await_commit", commit_first)
+    again = await north.send(LABORATORY, "POST", "/Observation", json=single)
+
+    assert (again.status_code, again.headers["x-caretrace-result"]) == (200, "same")
 
 
 async def test_before_the_ledger_registers_several_together_a_transaction_is_added_one_by_one(
