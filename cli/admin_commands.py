@@ -18,6 +18,7 @@ ALWAYS_A_CHANGE = (
     *("practitioner enrol", "practitioner link", "practitioner reinstate"),
     *("practitioner revoke", "practitioner unlink"),
     *("login map", "staff hospital", "staff name"),
+    "officer answer",
     *("audit import", "officer import", "source discard", "source import", "source pull", "source retry"),
     *("patient forget", "patient freeze", "patient move-number", "patient undo-claim", "patient unfreeze"),
     *("record hold", "record release", "record retain"),

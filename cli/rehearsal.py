@@ -28,8 +28,8 @@ _COLUMNS: dict[Topic, tuple[str, str]] = {
 _STEPS = {
     "closed": "other hospitals get nothing, also in an emergency",
     "protected": "only an emergency or her consent reads",
-    "paused": "other hospitals' treatments get nothing until the desk decides",
-    "in doubt": "they get only her allergies until the desk decides",
+    "paused": "other hospitals' treatments get nothing until somebody decides",
+    "in doubt": "they get only her allergies until somebody decides",
     "nothing": "shared as usual",
 }
 _CHOICES = {
@@ -74,7 +74,10 @@ def _format_tables(report: RehearsalReport) -> Iterator[str]:
     yield format_table(["NOT READ", "SEEN", "FIRST IN FILE"], unread, "")
     if any(report.steps.values()):
         steps = [[step, count, _STEPS[step]] for step, count in report.steps.items()]
-        tasks = f"The desk would have {format_count(report.tasks, 'task')} about forms and flags."
+        tasks = (
+            f"The privacy officer would have {format_count(report.questions, 'question')}, "
+            f"and the desk {format_count(report.tasks, 'task')}."
+        )
         yield f"{format_table(['AT THE END', 'PATIENTS', 'MEANS'], steps, '')}\n{tasks}"
 
 

@@ -356,8 +356,8 @@ def _format_unknown_labels(status: SourceStatus) -> str:
     rows = [[printable(code), on, count] for on, counts in labelled.items() for code, count in sorted(counts.items())]
     return (
         f"{format_table(['UNKNOWN SECURITY LABEL', 'ON', 'SEEN'], rows, '')}\n"
-        "A local code on a record withholds it from other hospitals' treatments, until source.confidentiality_codes "
-        "has it. The others protect nothing."
+        "A local code on a record withholds it from other hospitals' treatments, until it has a meaning: "
+        "caretrace officer questions. The others protect nothing."
     )
 
 
@@ -366,18 +366,9 @@ def _format_consent_forms(forms: Sequence[ConsentFormCount]) -> str:
         [printable(", ".join(form.names)), printable(form.value) or "-", form.count, form.counts_as] for form in forms
     ]
     table = format_table(["CONSENT FORM", "VALUE", "SEEN", "COUNTS AS"], rows, "")
-    unclear = [form for form in forms if form.counts_as in ("unknown", "undecided")]
-    lines = [table]
-    if any(not form.is_named for form in unclear):
-        lines.append('Name each unknown or undecided form in source.consent_forms: "opt-out", "opt-in" or "unrelated".')
-    if any(form.counts_as == "undecided" for form in unclear):
-        lines.append("Each undecided form limits sharing, and is a task for the desk: caretrace patient worklist")
-    if named := [form for form in unclear if form.is_named]:
-        name, value = (json.dumps(printable(each), ensure_ascii=False) for each in (named[0].names[0], named[0].value))
-        lines.append('To decide all forms with a value, name it "opt-out", "opt-in" or "ignored" in [source]:')
-        lines.append(f'  consent_values = {{ {name} = {{ {value} = "opt-out" }} }}')
-        lines.append("Then restart the node.")
-    return "\n".join(lines)
+    if any(form.counts_as in ("unknown", "undecided") for form in forms):
+        return f"{table}\nTo say what each unknown or undecided form means: caretrace officer questions"
+    return table
 
 
 def _format_senders(senders: Sequence[FeedSender]) -> str:

@@ -61,6 +61,7 @@ CONFIRMATIONS = [
     ("sharing/allergies.js", "hide-allergies-", "test_hidden_dates_spare_her_allergies_until_she_says_otherwise"),
     ("sharing/other_readers.js", "lift-", "test_the_patient_sees_what_a_stay_opens_and_changes_it"),
     ("staff/judge.js", "justified-", "test_an_officer_judges_an_emergency_and_lists_who_read_a_patients_records"),
+    ("staff/questions.js", "save-answer-", "test_the_officer_answers_once_and_a_restore_keeps_the_answer"),
     ("staff/worklist.js", "decision-", "test_her_pages_name_a_duplicate_until_the_desk_has_moved_its_records"),
 ]
 

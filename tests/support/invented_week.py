@@ -22,7 +22,7 @@ MEANINGS = {
     "HIEOUT": "opt-out",
     "CE": "opt-in",
     "F17": "unrelated",
-    "F3": "unrelated",
+    **dict.fromkeys(("F3", "PHOTO", "BLOOD", "SMS"), "unrelated"),
     "ARV-3 LOC": "protected",
     "PV2-22 Y": "unrelated",
     "PD1-12 U": "unrelated",

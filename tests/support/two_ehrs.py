@@ -33,6 +33,7 @@ DIAGNOSIS = "Condition"
 NATIONAL = "urn:oid:2.999.9"
 HIV = {"security": [{"system": "http://terminology.hl7.org/CodeSystem/v3-ActCode", "code": "HIV"}]}
 WORKLIST = "/v1/patient-files/worklist"
+QUESTIONS = "/v1/officer/questions"
 ELI = Actor("eli")
 _IDS = count()
 
@@ -157,6 +158,14 @@ class Site:
         task, *_ = await self.tasks()
         assert task["kind"] == kind, task
         assert isinstance(response := await self.desk(WORKLIST, task=task["task"], decision=decision), dict), response
+
+    async def questions(self) -> list[Json]:
+        await self.region.settle()
+        return list((await self.desk(QUESTIONS))["questions"])
+
+    async def answer(self, code: str, answer: str) -> None:
+        (asked,) = (each["question"] for each in await self.questions() if each["code"] == code)
+        assert isinstance(response := await self.desk(QUESTIONS, question=asked, answer=answer), dict), response
 
     def chart(self, mrn: str) -> bytes | None:
         return self.node.mrn_index.owner(f"{self.system}|{mrn}")

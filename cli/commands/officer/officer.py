@@ -129,15 +129,19 @@ def _from(default: str) -> Callable[[Any], Any]:
 
 
 # Scanning weeks of log entries takes longer than most requests.
-_SLOW = {name: {"timeout_s": 600.0} for name in ("cases", "unusual", "review", "breach", "mistake")}
+_SLOW = {
+    name: {"timeout_s": 600.0} for name in ("cases", "unusual", "review", "breach", "mistake", "questions", "answer")
+}
 
 
 @click.group(
     cls=CommandGroup,
     context_settings={"default_map": _SLOW},
     elsewhere={
+        "answer": "cli.commands.officer.questions:answer_question",
         "duplicates": "cli.commands.officer.duplicates:list_duplicates",
         "import": "cli.commands.officer.table_import:import_table",
+        "questions": "cli.commands.officer.questions:list_questions",
     },
 )
 def officer() -> None:

@@ -197,14 +197,14 @@ def _format_task(task: WorklistTask, chart: str, all_tasks: list[WorklistTask]) 
     lines += [f"until: {task.until}"] if task.until else []
     lines += [f"{each.record}  {each.time}  {each.category}" for each in task.unassigned or ()]
     if task.source and task.source != task.form:
-        lines.append(f"source: {printable(task.source)}")
+        lines.append(f"source: {' '.join(printable(task.source).split())}")
     if task.form:
         status = f"; its status: {task.value}" if task.value else ""
-        lines.append(f"{'flag' if task.kind == 'flag' else 'form'}: {printable(task.form + status)}")
+        lines.append(f"{'flag' if task.kind == 'flag' else 'form'}: {' '.join(printable(task.form + status).split())}")
     if task.step:
         lines.append(f"meanwhile: {_MEANWHILE.get(task.step, task.step)}")
     if task.form and task.step:
-        lines.append("to decide it for all patients, the operator names it in source.consent_forms")
+        lines.append("to decide it for all patients: caretrace officer questions")
     if choices := " or ".join(f"--{each} {task.task}" for each in task.decisions):
         of_chart = f"--patient {chart} " if chart else ""
         lines.append(f"decide: caretrace patient worklist {of_chart}{choices}")

@@ -100,6 +100,11 @@ def subject_of(names: Iterable[str]) -> Subject:
     return "unrelated" if may_be_unrelated and _TREATMENT.search(words) else "unknown"
 
 
+def has_word_for_sharing(names: Iterable[str]) -> bool:
+    """Tell whether a form is about a disclosure, to whomever."""
+    return bool(_SHARING.search(_words_of(names)))
+
+
 def may_refuse(names: Iterable[str], value: str, subject: Subject) -> bool:
     """Tell whether a form's names or its value have a word of refusal, such as a signed "Dissent"."""
     words = _words_of((*names, value))

@@ -8,7 +8,10 @@ EHR keeps one choice: a Consent, or a type and form of CON segment. A *general* 
 * A value that nobody has named is not "no opt-out". On a form about sharing it is ``undecided``: the desk reads it,
   or the operator names it. So such a choice keeps its original, for ``read_again``, and so does a ``task``.
 * A form that nobody has named counts by its words (``form_subjects``). A refusal of something unrelated does nothing.
-  A refusal of sharing has the step ``paused``, and one of an unknown subject ``in doubt``.
+  A refusal of sharing has the step ``paused``. One of an unknown subject is ``in doubt``, and so is a refused
+  disclosure of a sensitive topic, whoever its audience seems to be.
+* Each such guess is a question to the hospital, and so is each undecided value of a known form. An answer replaces
+  only that guess. So it never changes what the standard codes say, nor the names under which a choice is stored.
 * An empty value is undecided only on a form for opting out, which an EHR may send just because she has signed it.
 
 Example: with ``"HIE OPT OUT" = "opt-out"``, the status ``A`` is an opt-out, ``X`` an opt-in, and ``Signed`` undecided.
@@ -16,18 +19,19 @@ Example: with ``"HIE OPT OUT" = "opt-out"``, the status ``A`` is an opt-out, ``X
 
 import json
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import date, datetime, timedelta
-from typing import Any, Literal
+from functools import partial
+from typing import Any, Literal, cast
 
 import msgspec
 
-from node.formats.fhir.consent_forms import NO_FORMS, ConsentForms
+from node.formats.fhir.consent_forms import DESK, NO_FORMS, Asked, ConsentForms, Question
 from node.formats.fhir.elements import objects_at, texts_at, values_at
-from node.formats.fhir.form_subjects import Subject, may_refuse, subject_of
-from node.settings.config import Step
+from node.formats.fhir.form_subjects import Subject, has_word_for_sharing, may_refuse, subject_of
+from node.settings.config import FormMeaning, Step, ValueMeaning
 
 Reading = Literal["opt-out", "opt-in", "ended", "task", "undecided", "unrelated", "unknown", "missing"]
 """``opt-out`` and ``opt-in`` are about all sharing. With ``ended``, the source refuses nothing, or no longer does.
@@ -63,8 +67,9 @@ _STANDARD_STATUSES = {"A", "L", "R", "X", "P", "B"}
 """HL7's table 0498: active, limited, refused, rescinded, pending and bypassed."""
 _RELEASE_OF_INFORMATION = "001"
 _REQUEST_TO_RESTRICT = "110"
+_DISCLOSURE_OF_HIV_TEST = "057"
 _STANDARD_TYPES = {f"{number:03}" for number in range(1, 138)}
-"""HL7's table 0496. All its codes but these two are about treatments and notices."""
+"""HL7's table 0496. All its codes but these three are about treatments and notices."""
 _TABLE_OF_TYPES = re.compile(r"|HL7|.*0496|.*\.12\.496")
 """How senders name that table, if they do."""
 _CONSENT_VALUES = {"permit", "deny", "active", "rejected"}
@@ -111,7 +116,8 @@ class PrivacyChoice:
         form, value: the names of its form, and its status or decision, as ``source.consent_forms`` has them.
         decided: when she has chosen, as a time of HL7 v2; empty if that is not stated.
         signature: differs if she has signed the same terms again.
-        original: of an undecided choice, or of a task.
+        original: of an undecided choice, of a task, or of a choice that has ``asked`` something.
+        asked: the question about its form, and then that about its value, as far as its reading depends on them.
         has_unknown_subject: nothing says that its form is about sharing.
     """
 
@@ -125,6 +131,12 @@ class PrivacyChoice:
     signature: str = ""
     original: ChoiceOriginal | None = None
     has_unknown_subject: bool = False
+    asked: tuple[Asked, ...] = ()
+
+    @property
+    def open_question(self) -> Question | None:
+        """The question that it has raised, while that has no answer. So long, the desk has no task about it."""
+        return next((each.question for each in self.asked if each.is_raised and not each.answer), None)
 
     @property
     def step(self) -> Step:
@@ -198,8 +210,89 @@ def title_of(original: ChoiceOriginal) -> str:
     return ", ".join(dict.fromkeys(filter(None, names)))[:_NAME_LENGTH_MAX]
 
 
+# --- Guesses, and the answers that replace them -----------------------------------------------------------------------
+
+_Reader = Callable[[ConsentForms, Subject | None], PrivacyChoice | None]
+"""Reads one original by some settings. With a subject, it takes the form for one of that subject."""
+
+
+def _apply_answers(
+    guess: PrivacyChoice, read: _Reader, forms: ConsentForms, code: str, *, is_guess: bool
+) -> PrivacyChoice:
+    """Return what a choice means with the hospital's answers. Unless it ``is_guess``, only its value can have one."""
+    choice = guess
+    meaning = forms.meaning_of(guess.form)
+    asked = list[Asked]()
+
+    def read_as(values: dict[str, ValueMeaning]) -> PrivacyChoice:
+        found = read(ConsentForms({"*": meaning} if meaning else {}, {"*": values}), None)
+        # The EHR repeats a Consent at each search. That must not withdraw what an earlier answer has stored.
+        if found is None or (found.reading == "ended" != guess.reading):
+            return replace(guess, reading="unrelated")
+        return replace(found, form=guess.form)
+
+    if is_guess:
+        question = Question("form", code)
+        answer = forms.answer_to(question)
+        refusal = _refusal_behind(guess, read)
+        asked.append(Asked(question, answer, refusal is not None or guess.reading in ("unknown", *TASK_READINGS)))
+        if answer not in ("", DESK):
+            meaning = cast("FormMeaning", answer)
+            choice = read_as({})
+        elif refusal and (answer == DESK or _discloses_topic(guess, forms)):
+            choice = refusal
+    # To refuse a form for opting out may refuse nothing.
+    is_unclear = choice.reading == "undecided" or (choice.reading, meaning, choice.value) == ("task", "opt-out", "R")
+    if is_unclear and (meaning or forms.is_named(guess.form)):
+        question = Question("status", f"{code} = {guess.value}".strip())
+        answer = forms.answer_to(question)
+        asked.append(Asked(question, answer))
+        if answer == "unrelated":
+            choice = replace(choice, reading="unrelated")
+        elif answer not in ("", DESK):
+            choice = read_as({guess.value: cast("ValueMeaning", answer)})
+    is_kept = asked or choice.reading in TASK_READINGS
+    return replace(choice, asked=(*asked,), original=guess.original if is_kept else None)
+
+
+def _refusal_behind(guess: PrivacyChoice, read: _Reader) -> PrivacyChoice | None:
+    """If she has refused a form that seems unrelated, return what that is on a form of an unknown subject."""
+    found = read(NO_FORMS, "unknown") if guess.reading == "unrelated" else None
+    if found is None or found.reading not in ("opt-out", *TASK_READINGS):
+        return None
+    return replace(found, reading="task") if found.reading == "opt-out" else found
+
+
+def _discloses_topic(choice: PrivacyChoice, forms: ConsentForms) -> bool:
+    original = choice.original
+    if (
+        isinstance(original, ConSegment)
+        and original.has_standard_type
+        and original.padded_type == _DISCLOSURE_OF_HIV_TEST
+    ):
+        return True
+    title = title_of(original) if original else ""
+    return has_word_for_sharing([title]) and forms.names_topic(title)
+
+
+# --- Consents ---------------------------------------------------------------------------------------------------------
+
+
 def choice_in_consent(consent: dict[str, Any], today: date, forms: ConsentForms = NO_FORMS) -> PrivacyChoice | None:
     """Return the choice in a Consent; None if she has not chosen yet."""
+    read = partial(_read_whole_consent, consent, today)
+    if (choice := read(forms, None)) is None:
+        return None
+    is_read_by_codes = _has_other_purpose(consent) or (
+        _states_sharing(consent) and choice.reading not in ("unrelated", "undecided", "unknown")
+    )
+    is_guess = not (forms.is_named(choice.form) or is_read_by_codes)
+    return _apply_answers(choice, read, forms, ", ".join(choice.form), is_guess=is_guess)
+
+
+def _read_whole_consent(
+    consent: dict[str, Any], today: date, forms: ConsentForms, subject: Subject | None
+) -> PrivacyChoice | None:
     status = str(consent.get("status") or "")
     if status in ("draft", "proposed"):
         return None
@@ -212,7 +305,7 @@ def choice_in_consent(consent: dict[str, Any], today: date, forms: ConsentForms 
     dates = [min(_codes(consent, path), default="") for path in ("dateTime", "provision.period.start")]
     if forms.meaning_of_value(form, value) == "ignored":
         return None
-    subject = _subject_of_consent(consent, forms, form)
+    subject = subject or _subject_of_consent(consent, forms, form)
     reading = _read_consent(consent, policies, forms, form, value, subject, today)
     original = {name: consent[name] for name in _CONSENT_ELEMENTS if name in consent}
     return PrivacyChoice(
@@ -223,7 +316,7 @@ def choice_in_consent(consent: dict[str, Any], today: date, forms: ConsentForms 
         value=value[:32],
         decided=past_time(_as_hl7_time(dates[0] or dates[1]), today),
         signature=f"{status} {dates[0]}",
-        original=json.dumps(original).encode() if reading in TASK_READINGS else None,
+        original=json.dumps(original).encode(),
         has_unknown_subject=subject == "unknown",
     )
 
@@ -231,19 +324,26 @@ def choice_in_consent(consent: dict[str, Any], today: date, forms: ConsentForms 
 def _subject_of_consent(consent: dict[str, Any], forms: ConsentForms, form: tuple[str, ...]) -> Subject:
     if forms.is_named(form):
         return "sharing" if forms.is_about_sharing(form) else "unrelated"
-    scopes = _codes(consent, "scope.coding.code")
-    if scopes & _OTHER_SCOPES and "patient-privacy" not in scopes:
-        return "unrelated"
-    purposes = _codes(consent, "provision.purpose.code")
-    if purposes and purposes <= _OTHER_PURPOSES and not any(values_at(consent, "provision.provision")):
+    if _has_other_purpose(consent):
         return "unrelated"
     # Only a title makes it unrelated: an address may have any word. Many opt-outs are filed under a privacy notice.
     titles = _titles_of(consent)
     by_all_names = subject_of((*titles, *form))
     if subject_of(titles) == "unrelated" == by_all_names and "privacy" not in " ".join(titles).casefold():
         return "unrelated"
-    is_stated = _is_about_privacy(consent) or _codes(consent, "policyRule.coding.code") & _RESTRICTING_POLICIES
-    return "sharing" if is_stated or by_all_names == "sharing" else "unknown"
+    return "sharing" if _states_sharing(consent) or by_all_names == "sharing" else "unknown"
+
+
+def _has_other_purpose(consent: dict[str, Any]) -> bool:
+    scopes = _codes(consent, "scope.coding.code")
+    if scopes & _OTHER_SCOPES and "patient-privacy" not in scopes:
+        return True
+    purposes = _codes(consent, "provision.purpose.code")
+    return bool(purposes) and purposes <= _OTHER_PURPOSES and not any(values_at(consent, "provision.provision"))
+
+
+def _states_sharing(consent: dict[str, Any]) -> bool:
+    return _is_about_privacy(consent) or bool(_codes(consent, "policyRule.coding.code") & _RESTRICTING_POLICIES)
 
 
 def _titles_of(consent: dict[str, Any]) -> list[str]:
@@ -330,10 +430,24 @@ def _codes(element: dict[str, Any], path: str) -> set[str]:
     return set(texts_at(element, path))
 
 
+# --- CON segments -----------------------------------------------------------------------------------------------------
+
+
 def choice_in_con_segment(segment: ConSegment, forms: ConsentForms = NO_FORMS) -> PrivacyChoice | None:
     """Return the choice in a CON segment, likewise."""
+    read = partial(_read_whole_segment, segment)
+    if (choice := read(forms, None)) is None:
+        return None
+    is_release = segment.padded_type in (_RELEASE_OF_INFORMATION, _REQUEST_TO_RESTRICT)
+    is_other = subject_of((*choice.form, segment.type_text)) != "sharing" and not _discloses_topic(choice, forms)
+    is_read_by_code = segment.has_standard_type and (is_release or is_other)
+    code = ", ".join(_codes_of_form(segment)) or choice.form[0]
+    return _apply_answers(choice, read, forms, code, is_guess=not (forms.is_named(choice.form) or is_read_by_code))
+
+
+def _read_whole_segment(segment: ConSegment, forms: ConsentForms, subject: Subject | None) -> PrivacyChoice | None:
     form = _names_of_form(segment, forms)
-    subject = _subject_of_segment(segment, form, forms)
+    subject = subject or _subject_of_segment(segment, form, forms)
     reading = _read_con_status(segment, form, subject, forms)
     sent = segment.sent
     has_begun = sent is None or _has_begun(segment.start, sent)
@@ -360,15 +474,19 @@ def choice_in_con_segment(segment: ConSegment, forms: ConsentForms = NO_FORMS) -
         value=segment.status[:32],
         decided=past_time(segment.end if is_rescinded else segment.decided or segment.start, sent),
         signature=f"{segment.form_number} {segment.decided} {segment.start} {segment.end}",
-        original=segment if reading in TASK_READINGS else None,
+        original=segment,
         has_unknown_subject=subject == "unknown",
     )
 
 
+def _codes_of_form(segment: ConSegment) -> list[str]:
+    code = segment.padded_type if segment.type_code.isdecimal() else segment.type_code
+    return [name[:_NAME_LENGTH_MAX] for name in dict.fromkeys((segment.form, code)) if name]
+
+
 def _names_of_form(segment: ConSegment, forms: ConsentForms) -> tuple[str, ...]:
     """Return CON-3 and the code of CON-2. Add its text only if that says more: names are part of stored digests."""
-    code = segment.padded_type if segment.type_code.isdecimal() else segment.type_code
-    names = [name for name in (segment.form, code) if name]
+    names = _codes_of_form(segment)
     if not forms.is_named(names) and (forms.is_named([segment.type_text]) or not segment.has_standard_type):
         names.append(segment.type_text)
     return tuple(name[:_NAME_LENGTH_MAX] for name in dict.fromkeys(names) if name) or ("CON",)

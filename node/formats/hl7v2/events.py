@@ -339,8 +339,8 @@ def _stated_flags(message: Hl7Message, forms: ConsentForms) -> dict[str, bool]:
         mark = f"{field} {value}"
         if value in _YES:
             found[field] = True
-        elif value in _NO or (value and forms.step_of_flag(mark) == "nothing" != forms.step_of_flag(field)):
-            found[field] = False  # A hospital may have a word of its own for "no".
+        elif value in _NO or (value and _is_own_word_for_no(mark, field, forms)):
+            found[field] = False
         elif value:
             found[mark] = True
     for action, value in message.pairs("ARV", 2, 3):
@@ -349,6 +349,11 @@ def _stated_flags(message: Hl7Message, forms: ConsentForms) -> dict[str, bool]:
         else:
             found[f"ARV {value.upper()[:32]}".strip()] = action.upper() != "D"
     return found
+
+
+def _is_own_word_for_no(mark: str, field: str, forms: ConsentForms) -> bool:
+    """Only a setting says so. An answer may be changed, and so must end no protection."""
+    return forms.names_flag(mark) and forms.step_of_flag(mark) == "nothing" != forms.step_of_flag(field)
 
 
 def _privacy_choices(message: Hl7Message, forms: ConsentForms) -> Iterator[PrivacyChoice]:

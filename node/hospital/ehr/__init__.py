@@ -8,6 +8,7 @@ Commands, settings, routes and error codes call the EHR the ``source``. A ``numb
 | ``worklist`` | has the registration desk's tasks |
 | ``discovery_responder`` | looks for another hospital's patient in the index and in the EHR |
 | ``rehearsal`` | shows what the node would do with a hospital's own messages, and stores nothing |
+| ``questions`` | asks the hospital once what each of its forms, flags and codes means |
 | ``hl7`` | receives the HL7 v2 feed |
 | ``fhir`` | copies charts from the FHIR server |
 | ``files`` | reads what files and the gateway's Patients say about their patient |

@@ -19,7 +19,6 @@ assigned here afterwards, so the order of the lines matters. The caller starts `
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
-from itertools import filterfalse
 from typing import Any, NamedTuple
 
 import trio
@@ -69,6 +68,7 @@ from node.hospital.ehr.identity.person_notices import PersonNoticeExchange
 from node.hospital.ehr.identity.retired_charts import RetiredChartRetractor
 from node.hospital.ehr.identity.undecided_choices import UndecidedChoiceWorker
 from node.hospital.ehr.progress import PROBLEMS_MAX, SyncStateStore
+from node.hospital.ehr.questions.service import QuestionService
 from node.hospital.ehr.statements.service import StatementService
 from node.hospital.ehr.stays.plans import PreAdmissionWorker
 from node.hospital.ehr.stays.situation import SituationReader
@@ -77,8 +77,6 @@ from node.hospital.ehr.sync_problems import EXPORT_FAILED, HOSPITAL, SyncProblem
 from node.hospital.ehr.worklist import IdentityReviewWorklist
 from node.hospital.member.context import MemberContext
 from node.hospital.member.service_watch import watch_service
-from node.hospital.member.threads import in_thread
-from node.hospital.member.unknown_codes import CODES_MAX
 from node.hospital.member.workers import Worker
 from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.people.lost_mrns import ChartsMissingMrnScanner
@@ -91,7 +89,7 @@ from node.hospital.records.corrections.misfiled import MrnMover
 from node.hospital.records.ingest.request import IngestComponents
 from node.hospital.records.release.bare_codes import BareCodeReport
 from node.hospital.records.release.chart_holds import ChartHolds
-from node.hospital.vault.errors import VaultUnreachableError
+from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, VaultUnreachableError
 from node.settings.config import Config
 from node.settings.home import Home
 
@@ -135,8 +133,6 @@ class EhrConnector:
         self._expects_sharing = config.expect_sharing
         self.unknown_record_labels = ingest.unknown_labels
         self._held = ingest.held
-        self._unknown_codes = list[str]()
-        self._bare_codes = BareCodeReport(context, ingest.held, relations)
         self.client = ehr = EhrClient(home, settings, context.wall_ms, sleep_blocking, reads_names=config.gateway.names)
         intake = EhrIngester(ingest, ehr)
         self.progress = progress = SyncStateStore(data_keys)
@@ -184,7 +180,10 @@ class EhrConnector:
         self._copying: list[Worker[bytes]] = [self.first, self.files, self.refreshes] if settings.fhir else []
         self.workers: list[Worker[Any]] = [treatments, notices, *self._copying, *([self.upkeep] if system else ())]
         self.workers += [self.coverage.rereads, pulls.opt_outs] if settings.fhir else []
-        self.workers += [UndecidedChoiceWorker(context, entries, statements.update_pause)] if system else []
+        choices = UndecidedChoiceWorker(context, entries, statements.find_paused, statements.update_pause)
+        self.workers += [choices] if system else []
+        bare_codes = BareCodeReport(context, ingest.held, relations)
+        self.questions = QuestionService(context, settings, entries, ingest.held, bare_codes, choices)
         self.exports = BulkImporter(ehr, system, data_keys, index, statements, intake, pulls, merges, inventories)
         self._connect_feed(home, config, context, ingest)
         self._connect_index(context, config, search, gaps)
@@ -275,7 +274,9 @@ class EhrConnector:
             self.workers += [self.activations.worker, self.named_matches]
             self.workers += [self.discovery, *([self.discovery.consenting] if registrar.is_on else ())]
         if registrar.is_on:
-            self.workers += [self.lost_mrns, PreAdmissionWorker(context, self.treatments, index.apply)]
+            pre_admissions = PreAdmissionWorker(context, self.treatments, index.apply)
+            self.questions.on_flags_changed = pre_admissions.consider
+            self.workers += [self.lost_mrns, pre_admissions]
             search.look_up = directory.look_up if directory else None
 
     async def watch_services(self) -> None:
@@ -334,12 +335,10 @@ class EhrConnector:
         refused |= {each.entry for chart in charts for each in chart.problems if each.code == EhrRefusedError.code}
         return [kind for kind in self.client.plan.kinds if kind in refused]
 
-    async def read_unknown_codes(self) -> None:
-        """Find the stored codes that have no label, for ``conditions``."""
-        with suppress(VaultUnreachableError):  # The node's readiness names that disk.
-            codes = await in_thread(self._held.doubts.codes, reads_only=True)
-            self._unknown_codes = sorted(filterfalse(self._held.conversion_settings.label_of_code, codes))
-            await in_thread(self._bare_codes.refresh, reads_only=True)
+    async def count_questions(self) -> None:
+        """Count the open questions about codes, for ``conditions``."""
+        with suppress(VaultUnreachableError, RowDamagedError, DataKeyDamagedError):  # Other conditions name these.
+            await self.questions.refresh()
 
     def conditions(self) -> Iterator[NodeCondition]:
         """Report what is wrong with the EHR connection and the HL7 v2 feed. This must work without a disk."""
@@ -364,17 +363,7 @@ class EhrConnector:
         if self.pulls.opt_outs.blocks_matches and self.treatments.may_declare() and not self.client.outage:
             text = "other hospitals cannot find some patients, because the search for their Consents keeps failing"
             yield report_condition("matches_blocked", text)
-        if self._expects_sharing and (count := self.index.store.opt_outs.count_unknown_forms()):
-            text = f"the EHR sends consent forms or values whose meaning the node does not know ({count})"
-            yield report_condition("consent_forms_unknown", text)
-        if codes := self._unknown_codes:
-            text = f"other hospitals' treatments read no records with these codes: {ascii(codes[:CODES_MAX])[1:-1]}"
-            yield report_condition("confidentiality_codes_unknown", text)
-        if codes := self._bare_codes.codes:
-            text = (
-                f"diagnoses or medicines are withheld until these codes have a label: {ascii(codes[:CODES_MAX])[1:-1]}"
-            )
-            yield report_condition("clinical_codes_unknown", text)
+        yield from self.questions.conditions()
         if count := self._count_not_ingested():
             text = f"some EHR data could not be ingested ({count})"
             yield report_condition("not_ingested", text)

@@ -30,7 +30,7 @@ from caretrace.answers.worklist import UnassignedRecord, UncheckedScan, Worklist
 from caretrace.keys.did import encode_did
 from caretrace.operations.worklist import Decision
 from caretrace.protocol.ids import IdKind
-from node.formats.fhir.consent_forms import name_of_flag
+from node.formats.fhir.consent_forms import DESK, name_of_flag, strictest
 from node.formats.fhir.patient_matching import Demographics
 from node.formats.fhir.privacy_choices import form_of_source, title_of
 from node.hospital.ehr.fhir.merges import UNMERGED, PatientMergeReconciler
@@ -45,6 +45,7 @@ from node.hospital.ehr.identity.mrn_moves import MrnMoveService
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.ehr.identity.undecided_choices import mrns_of_patient
 from node.hospital.ehr.progress import SyncStateStore
+from node.hospital.ehr.questions.service import flags_by_patient, is_kept_by_desk
 from node.hospital.ehr.statements.model import Death, Merge, Name
 from node.hospital.ehr.statements.service import StatementService
 from node.hospital.ehr.statements.store import WaitingStatement
@@ -60,7 +61,7 @@ from node.hospital.people.lost_mrns import ChartsMissingMrnScanner
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.partial_refusals import PAUSE, PartialRefusal
 from node.hospital.people.person import BY_MERGE
-from node.hospital.people.protections import BY_FILE, ProtectionFlag
+from node.hospital.people.protections import BY_FILE
 from node.hospital.people.received_notices import ReceivedNotice
 from node.hospital.people.unclaimed import OBJECTED
 from node.hospital.records.corrections.checks import name_scan
@@ -300,7 +301,7 @@ class IdentityReviewWorklist:
             tasks += (_Task(kind="unreadable_name", first=self._store.load(mrn), actions={}) for mrn in unreadable)
             tasks += (self._letter_task(*each) for each in letters.items())
             tasks += self._assignment_tasks(theirs)
-            tasks += map(self._refusal_task, self._store.opt_outs.tasks.waiting())
+            tasks += map(self._refusal_task, filter(self._is_for_desk, self._store.opt_outs.tasks.waiting()))
             tasks += self._flag_tasks()
             tasks += (self._file_task(each, by) for each in self._statements.open_tasks())
             tasks += self._scan_tasks()
@@ -451,6 +452,12 @@ class IdentityReviewWorklist:
         account = self._entry_of(request.account)
         return _Task(kind="hand_over", first=self._entry_of(chart), second=account, code=request.code, actions={})
 
+    def _is_for_desk(self, refusal: PartialRefusal) -> bool:
+        """The privacy officer is asked about an unknown form, once for all patients. No answer ends an opt-out."""
+        choice = self._store.opt_outs.choice_of(refusal)
+        is_asked = choice is not None and choice.open_question is not None
+        return not is_asked or refusal.source in self._store.registrar.protections.opt_out_sources([refusal.mrn])
+
     def _refusal_task(self, refusal: PartialRefusal) -> _Task:
         """Return the task for a choice in the EHR. Its kind depends on whether its source is an opt-out in force.
 
@@ -489,23 +496,23 @@ class IdentityReviewWorklist:
         return task(kind="stale_opt_out", actions={"end": end})
 
     def _flag_tasks(self, mrns: Sequence[str] | None = None) -> Iterator[_Task]:
-        """Yield one task for each patient and each flag of unknown meaning. A chart's list also has the noted ones."""
+        """Yield a task for each flag about which the desk decides. A chart's list has all flags that it can end."""
         protections = self._store.registrar.protections
-        notes = self._store.opt_outs.tasks
-        by_patient = defaultdict[tuple[str, str], list[ProtectionFlag]](list)
-        for flag in protections.unnamed_flags(mrns):
-            if own := [*filter(None, map(self._store.own_mrn, mrns_of_patient(self._store, flag.mrn)))]:
-                by_patient[min(own), flag.mark].append(flag)
-        for (mrn, mark), flags in by_patient.items():
+        forms = protections.forms
+        for (mrn, mark), flags in flags_by_patient(self._store, mrns).items():
+            question = forms.question_of_flag(mark)
+            answer = forms.answer_to(question) if question else ""
+            is_kept = is_kept_by_desk(self._store, mrn, mark, flags)
             end = partial(protections.learn, [each.mrn for each in flags], {each.reason: False for each in flags})
             actions: dict[Decision, Callable[[], Awaitable[object]]] = {"end": end}
-            set_ms = min(each.time_ms for each in flags)
-            if not notes.is_noted(mrn, mark, set_ms):
-                actions["done"] = partial(in_thread, notes.note, mrn, mark, set_ms)
-            if "done" in actions or mrns is not None:
-                name = name_of_flag(mark)
-                first = self._store.load(mrn)
-                yield _Task(kind="flag", first=first, source=name, form=name, step="protected", actions=actions)
+            if answer == DESK and not is_kept:
+                set_ms = min(each.time_ms for each in flags)
+                actions["done"] = partial(in_thread, self._store.opt_outs.tasks.note, mrn, mark, set_ms)
+            if "done" in actions or (mrns is not None and (is_kept or not answer)):
+                name, step = name_of_flag(mark), strictest(forms.step_of_flag(each.mark) for each in flags)
+                yield _Task(
+                    kind="flag", first=self._store.load(mrn), source=name, form=name, step=step, actions=actions
+                )
 
     def _file_task(self, waiting: WaitingStatement, by: str) -> _Task:
         """Return the task for what a file says against this hospital's knowledge."""

@@ -15,6 +15,7 @@
 | ``merged_charts`` | tells which of two merged charts the EHR still uses |
 | ``ehr_opt_outs``, ``opt_out_rules`` | store a patient's choices in the EHR, and decide which refusals hold |
 | ``partial_refusals`` | stores the refusals in the EHR that the desk must read |
+| ``code_answers``, ``kept_forms`` | store what the hospital says that its codes mean, and the forms that depend on it |
 | ``linked_charts`` | stores a person's other charts, which ``possible_matches`` and ``links`` find |
 | ``person`` | derives from them which charts are one person's |
 | ``received_notices`` | stores the opt-outs, deaths and hidden topics of other hospitals' matched charts |

@@ -1,12 +1,13 @@
 """Stores a patient's choices about sharing that the EHR reports, and keeps her protection flags and tasks in step.
 
 A *choice* is what one *source* says: a Consent, or a form in a CON segment. ``node.formats.fhir.privacy_choices``
-defines its ``reading``. Each change writes three things under the patient's MRNs, in one transaction:
+defines its ``reading``. Each change writes four things under the patient's MRNs, in one transaction:
 
 * her general refusals and permissions, of which ``opt_out_rules`` decides which hold;
 * a flag in ``protections`` for each refusal that holds. Only these flags close her chart;
 * a task in ``partial_refusals`` for each choice that the desk must read. Passing a choice with any reading but ``task``
-  or ``undecided`` there ends its source's task.
+  or ``undecided`` there ends its source's task;
+* the form itself in ``kept_forms``, if its meaning is a guess or an answer.
 """
 
 from collections import Counter
@@ -17,10 +18,17 @@ from functools import partial
 
 from msgspec import structs
 
-from node.formats.fhir.consent_forms import ConsentForms
-from node.formats.fhir.privacy_choices import TASK_READINGS, PrivacyChoice, Reading, opt_out_flags, read_again
+from node.formats.fhir.privacy_choices import (
+    TASK_READINGS,
+    ChoiceOriginal,
+    PrivacyChoice,
+    Reading,
+    opt_out_flags,
+    read_again,
+)
 from node.hospital.member.threads import in_thread
 from node.hospital.member.waves import WaveLock
+from node.hospital.people.kept_forms import KeptFormStore
 from node.hospital.people.opt_out_rules import (
     StoredChoice,
     agree_with_flags,
@@ -43,16 +51,16 @@ class EhrOptOuts:
 
     Attributes:
         arrivals: how often each form has come since the start, by its names, its value and its reading.
+        recording: held while choices are applied, so that an answer comes either before or after.
     """
 
-    def __init__(
-        self, data_keys: DataKeyStore, protections: PatientProtections, forms: ConsentForms, wall_ms: Callable[[], int]
-    ) -> None:
+    def __init__(self, data_keys: DataKeyStore, protections: PatientProtections, wall_ms: Callable[[], int]) -> None:
         self._rows = _CHOICES.open(data_keys)
         self._protections = protections
         self._wall_ms = wall_ms
-        self._recording = WaveLock()
-        self.forms = forms
+        self.recording = WaveLock()
+        self.forms = protections.forms
+        self.kept = KeptFormStore(data_keys)
         self.tasks = PartialRefusalStore(data_keys)
         self.arrivals = Counter[tuple[tuple[str, ...], str, Reading]]()
 
@@ -61,36 +69,81 @@ class EhrOptOuts:
         self._count(choices)
         if not choices:
             return False
-        async with self._recording:
-            return await self._apply(mrns, choices)
+        async with self.recording:
+            return await self._apply(mrns, [*map(self._with_present_answers, choices)])
+
+    def _with_present_answers(self, choice: PrivacyChoice) -> PrivacyChoice:
+        """An answer may have come since the message was parsed."""
+        if choice.original is None or (choice.asked and self.forms.still_says(choice.asked)):
+            return choice
+        present = self._read(choice.source, choice.original)
+        return present if present and present.asked != choice.asked else choice
 
     def stored(self, mrns: Iterable[str]) -> list[StoredChoice]:
         """Return a patient's general refusals and permissions. This blocks."""
         rows = ((self._rows.get(mrn) or [], self._protections.opt_out_times(mrn)) for mrn in mrns)
         return [each for row, flagged_ms in rows for each in agree_with_flags(row, flagged_ms, self.forms)]
 
-    async def read_again(self, mrns: Sequence[str], task: PartialRefusal) -> None:
-        """Apply today's settings to a task's choice. The task ends if they name its form or its value."""
-        async with self._recording:
-            if task not in await in_thread(self.tasks.waiting_of, [task.mrn], reads_only=True):
-                return  # A newer message, or the desk, has decided meanwhile.
-            if choice := self.choice_of(task):
-                self._count([choice])
-                await self._apply(mrns, [choice])
-            else:
-                await in_thread(self.tasks.remove, task)
+    def find_outdated(self) -> list[str]:
+        """Return the MRNs with a task about a form, or with a kept form that has a new meaning. This blocks."""
+        with_tasks = (task.mrn for task in self.tasks.waiting() if task.original)
+        return [*dict.fromkeys((*with_tasks, *(form.mrn for form in self.kept.all() if form.is_outdated(self.forms))))]
+
+    async def read_again(self, patients: Sequence[Sequence[str]]) -> None:
+        """Apply today's settings and answers to these forms of some patients, by their MRNs, in one transaction."""
+
+        def store() -> list[str]:
+            with self._protections.transaction():
+                return [mrn for mrns in patients if self._read_again(mrns) for mrn in mrns]
+
+        async with self.recording:
+            changed = await in_thread(store)
+        if changed:
+            await self._protections.announce(changed)
+
+    def _read_again(self, mrns: Sequence[str]) -> bool:
+        """Tell whether a flag has changed. This ends no opt-out, unless a setting names the very value."""
+        tasks = [task for task in self.tasks.waiting_of(mrns) if task.original]
+        decided = self.sources_opened_by_desk(mrns)
+        kept = [form for mrn in mrns for form in self.kept.of(mrn) if form.source not in decided]
+        sources = {task.source for task in tasks} | {form.source for form in kept if form.is_outdated(self.forms)}
+        originals = [(task.source, task.original) for task in tasks if task.original]
+        originals += [(form.source, form.original) for form in kept if form.source in sources]
+        has_opted_out = bool(self._protections.opt_out_sources(mrns))
+        choices = []
+        for source, original in dict.fromkeys(originals):
+            if choice := self._read(source, original):
+                is_named = self.forms.meaning_of_value(choice.form, choice.value)
+                would_open = has_opted_out and choice.reading in ("opt-in", "ended") and not is_named
+                choices.append(replace(choice, reading="unknown") if would_open else choice)
+        ignored = sources - {choice.source for choice in choices}
+        self.kept.record(mrns, [PrivacyChoice(source=source, reading="ended") for source in ignored])
+        for task in tasks:
+            if task.source in ignored:
+                self.tasks.remove(task)
+        self._count(choices)
+        change = partial(apply_choices, choices=choices, now_ms=self._wall_ms())
+        return bool(choices) and self._store(mrns, choices, change)[0]
+
+    def sources_opened_by_desk(self, mrns: Sequence[str]) -> set[str]:
+        """Return the sources despite which the desk has let a patient share. This blocks."""
+        ended = {each.source for mrn in mrns for each in self._rows.get(mrn) or () if each.is_ended_by_desk}
+        waiting = {task.source for task in self.tasks.waiting_of(mrns)}
+        return (ended | self.tasks.done_sources(mrns)) - waiting - self._protections.opt_out_sources(mrns).keys()
 
     async def confirm_opt_out(self, mrns: Sequence[str], task: PartialRefusal) -> None:
         """Store a task's choice as a general refusal, because the desk says that it is one."""
         choice = self.choice_of(task) or PrivacyChoice(source=task.source, reading="opt-out")
-        async with self._recording:
-            await self._apply(mrns, [replace(choice, reading="opt-out", original=None)])
+        async with self.recording:
+            await self._apply(mrns, [replace(choice, reading="opt-out")])
 
     def choice_of(self, task: PartialRefusal) -> PrivacyChoice | None:
         """Return what a task's form means with today's settings, if it was kept."""
-        today = datetime.fromtimestamp(self._wall_ms() / 1000, UTC).date()
-        choice = read_again(task.original, today, self.forms) if task.original else None
-        return replace(choice, source=task.source) if choice else None
+        return self._read(task.source, task.original) if task.original else None
+
+    def _read(self, source: str, original: ChoiceOriginal) -> PrivacyChoice | None:
+        choice = read_again(original, datetime.fromtimestamp(self._wall_ms() / 1000, UTC).date(), self.forms)
+        return replace(choice, source=source) if choice else None
 
     async def _apply(self, mrns: Sequence[str], choices: Sequence[PrivacyChoice]) -> bool:
         return await self._change(mrns, choices, partial(apply_choices, choices=choices, now_ms=self._wall_ms()))
@@ -111,10 +164,6 @@ class EhrOptOuts:
         """Return where the EHR has stated a patient's general permissions. This blocks."""
         return {choice.source for mrn in mrns for choice in self._rows.get(mrn) or () if not choice.is_refusal}
 
-    def count_unknown_forms(self) -> int:
-        """Count the forms that have come without a meaning that the node knows."""
-        return len({form for form, _, reading in self.arrivals if reading in ("unknown", "undecided")})
-
     def _count(self, choices: Iterable[PrivacyChoice]) -> None:
         for choice in choices:
             key = (choice.form, choice.value, choice.reading)
@@ -128,32 +177,39 @@ class EhrOptOuts:
         choices: Sequence[PrivacyChoice],
         change: Callable[[Sequence[StoredChoice]], list[StoredChoice]],
     ) -> bool:
-        def store() -> tuple[bool, bool]:
-            has_changed = is_news = False
-            with self._protections.transaction():
-                closing = self._protections.opt_out_sources(mrns)
-                with_task = set[str]()
-                for mrn in mrns:
-                    flagged_ms = self._protections.opt_out_times(mrn)
-                    before = self._rows.get(mrn) or []
-                    agreed = agree_with_flags(before, flagged_ms, self.forms)
-                    after = change(agreed)
-                    if {*after} != {*before}:
-                        self._rows.put(mrn, after)
-                        is_news = True
-                    has_changed |= self._protections.set_flags([mrn], self._changed_flags(agreed, after))
-                    # A source is one task: under the first MRN that it closes, or else under the first.
-                    elsewhere = with_task | (closing.keys() - flagged_ms.keys())
-                    tasks = [*choices_for_tasks(after, choices, flagged_ms, self.forms)]
-                    own = [replace(task, reading="ended") if task.source in elsewhere else task for task in tasks]
-                    is_news |= self.tasks.record(mrn, own)
-                    with_task.update(task.source for task in own if task.reading in TASK_READINGS)
-            return has_changed, is_news
-
-        has_changed_flags, is_news = await in_thread(store)
+        has_changed_flags, is_news = await in_thread(self._store, mrns, choices, change)
         if has_changed_flags:
             await self._protections.announce(mrns)
         return is_news
+
+    def _store(
+        self,
+        mrns: Sequence[str],
+        choices: Sequence[PrivacyChoice],
+        change: Callable[[Sequence[StoredChoice]], list[StoredChoice]],
+    ) -> tuple[bool, bool]:
+        """Tell whether a flag has changed, and whether anything is news. This blocks."""
+        has_changed = is_news = False
+        with self._protections.transaction():
+            closing = self._protections.opt_out_sources(mrns)
+            with_task = set[str]()
+            self.kept.record(mrns, choices)
+            for mrn in mrns:
+                flagged_ms = self._protections.opt_out_times(mrn)
+                before = self._rows.get(mrn) or []
+                agreed = agree_with_flags(before, flagged_ms, self.forms)
+                after = change(agreed)
+                if {*after} != {*before}:
+                    self._rows.put(mrn, after)
+                    is_news = True
+                has_changed |= self._protections.set_flags([mrn], self._changed_flags(agreed, after))
+                # A source is one task: under the first MRN that it closes, or else under the first.
+                elsewhere = with_task | (closing.keys() - flagged_ms.keys())
+                tasks = [*choices_for_tasks(after, choices, flagged_ms, self.forms)]
+                own = [replace(task, reading="ended") if task.source in elsewhere else task for task in tasks]
+                is_news |= self.tasks.record(mrn, own)
+                with_task.update(task.source for task in own if task.reading in TASK_READINGS)
+        return has_changed, is_news
 
     def _changed_flags(self, before: Sequence[StoredChoice], after: Sequence[StoredChoice]) -> dict[str, bool]:
         old = {*refusals_in_force(before, self.forms)}

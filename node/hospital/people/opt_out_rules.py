@@ -119,7 +119,8 @@ def choices_for_tasks(
             continue
         if choice.source in closing:
             # The refusal holds, but its source no longer states it. So the desk must ask her.
-            is_task = choice.reading in ("unknown", "unrelated", "missing")
+            is_reread = choice.reading == "opt-in" and (choice.source, digest_of(choice)) in confirmed
+            is_task = is_reread or choice.reading in ("unknown", "unrelated", "missing")
         else:
             # Without a date or a number, a new refusal looks like a resend of the one that has ended.
             is_task = choice.reading == "opt-out" and not choice.signature.strip()

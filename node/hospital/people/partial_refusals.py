@@ -1,6 +1,7 @@
-"""Stores the choices in the EHR that the node cannot apply by itself, so that each is one task for the desk.
+"""Stores the choices in the EHR that the node cannot apply by itself, each as one task.
 
-While a patient has an open task, her chart is on that task's step (``release_policy``).
+While a patient has an open task, her chart is on that task's step (``release_policy``). The desk's list leaves out a
+task whose form is an open question to the hospital (``ehr.questions``).
 """
 
 from collections.abc import Iterable, Iterator
@@ -105,6 +106,10 @@ class PartialRefusalStore:
     def waiting_of(self, mrns: Iterable[str]) -> list[PartialRefusal]:
         """Return those of one patient."""
         return [refusal for mrn in mrns for refusal in self._rows.get(mrn) or () if not refusal.is_done]
+
+    def done_sources(self, mrns: Iterable[str]) -> set[str]:
+        """Return the sources of one patient's refusals that the desk has dealt with."""
+        return {refusal.source for mrn in mrns for refusal in self._rows.get(mrn) or () if refusal.is_done}
 
     def is_noted(self, mrn: str, flag: str, time_ms: int) -> bool:
         """Tell whether the desk has read a flag that was set at some time."""

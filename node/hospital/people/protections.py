@@ -14,7 +14,8 @@ original as it is, because the merge may be wrong. Releases up to 0.13.2 stored 
 The *policy* says what a protection does. With ``closed``, the patient gets no unclaimed chart, and an emergency reads
 only if she has a key. With ``emergency``, consents and emergencies permit reads, but no treatment does. With ``open``,
 it does nothing. A reason's step gives its policy (``EhrSettings.policy_at``). An opt-out has a policy of its own, which
-is never ``open``, and the strictest one counts. A patient who is not protected has the policy ``open``.
+is never ``open``, and the strictest one counts. A patient who is not protected has the policy ``open``. So has one
+whose flag is only ``in doubt``: that limits what other hospitals read, and neither her registration nor her treatment.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
@@ -23,7 +24,7 @@ from datetime import UTC, datetime
 from threading import RLock
 from typing import Any, NamedTuple, get_args
 
-from node.formats.fhir.consent_forms import ConsentForms
+from node.formats.fhir.consent_forms import KEPT, name_of_flag
 from node.formats.fhir.meta import unknown_in_meta
 from node.formats.fhir.mrn import DESK_SYSTEM, Mrn, is_resource_id, normalise_mrn
 from node.formats.fhir.patient_matching import patient_security_labels
@@ -35,6 +36,7 @@ from node.formats.fhir.privacy_choices import (
 from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.threads import in_thread
 from node.hospital.member.unknown_codes import UnknownCodeCounts
+from node.hospital.people.code_answers import CodeAnswerStore, forms_of
 from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.person import group_mrns
@@ -123,6 +125,8 @@ class PatientProtections:
     """The protection flags at one hospital. The methods that are not async block on the disk.
 
     Attributes:
+        forms, answers: what the hospital's forms and flags mean, and the answers that are part of that.
+        new_marks: the marks of the flags of HL7 v2 that were set since the start.
         policy_at, opt_out_policy: the settings for the steps of protections, and for opt-outs.
         unknown_labels: the labels of Patients that neither protect nor are ordinary. Most are harmless, such as
             ``HTEST``, and an EHR may put one on everybody. So they close no chart, but the operator's status has them.
@@ -142,7 +146,9 @@ class PatientProtections:
         self._relations = ChartRelationStore(data_keys)
         self._mrn_index = MrnIndex(data_keys)
         self._wall_ms = wall_ms
-        self._forms = ConsentForms(settings.consent_forms)
+        self.answers = CodeAnswerStore(data_keys, self._find_flag_names)
+        self.forms = forms_of(settings, self.answers)
+        self.new_marks = set[str]()
         self.policy_at = settings.policy_at
         self.opt_out_policy = settings.opt_out_policy
         self.unknown_labels = UnknownCodeCounts()
@@ -183,14 +189,27 @@ class PatientProtections:
     def _policy_of(self, reason: str) -> ProtectionPolicy:
         if reason.startswith(OPT_OUT):
             return self.opt_out_policy
-        return self.policy_at(self._forms.step_of_flag(mark_of(reason))) if _protects(reason) else "open"
+        return self.policy_at(self.forms.step_of_flag(mark_of(reason))) if _protects(reason) else "open"
+
+    def is_in_doubt(self, mrns: Iterable[str]) -> bool:
+        """Tell whether a flag puts the patient with these MRNs on the step ``in doubt``."""
+        marks = (mark_of(reason) for reason in self._reasons(mrns))
+        return self.policy_at("protected") != "open" and "in doubt" in map(self.forms.step_of_flag, marks)
 
     def unnamed_flags(self, mrns: Iterable[str] | None = None) -> list[ProtectionFlag]:
-        """Return the flags that protect some patients, or any, only because nobody has said what they mean."""
+        """Return the flags of some patients, or of all, whose meaning is in neither the standard nor the settings."""
+        if self.policy_at("protected") == "open":
+            return []
         rows = self._rows.values() if mrns is None else map(self._stored, filter(_has_system, mrns))
-        flags = (flag for row in rows for flag in row if flag.is_set and self._policy_of(flag.reason) != "open")
-        protecting = (flag for flag in flags if self._forms.step_of_flag(flag.mark) == "protected")
-        return [flag for flag in protecting if not self._forms.names_flag(flag.mark)]
+        return [flag for row in rows for flag in row if flag.is_set and self.forms.question_of_flag(flag.mark)]
+
+    def keep(self, flags: Iterable[ProtectionFlag]) -> None:
+        """Let some flags protect their patient whatever the hospital answers. What ends them ends that too."""
+        for flag in flags:
+            self.set_flags([flag.mrn], {flag.reason.partition(_FROM)[0].removesuffix(KEPT) + KEPT: True})
+
+    def _find_flag_names(self) -> set[str]:
+        return {name_of_flag(flag.mark) for row in self._rows.values() for flag in row} - {""}
 
     def opt_out_sources(self, mrns: Iterable[str]) -> dict[str, bool]:
         """Return where the EHR has stated a patient's general refusals: True for her own, False if inherited."""
@@ -298,7 +317,10 @@ class PatientProtections:
         """Set or end flags, and tell whether one has changed. Ending ``ARV`` also ends ``ARV LOC``."""
         added, ended = ({mark for mark, is_set in marks.items() if is_set == wanted} for wanted in (True, False))
         changes = list[ProtectionFlag]()
+        new_marks = {mark for mark in map(mark_of, added) if name_of_flag(mark)} - self.new_marks
         with self._changing:
+            if any(map(self.forms.question_of_flag, new_marks)):
+                self.answers.keep_met_flags()
             for mrn in filter(_has_system, mrns):
                 flags = self._of(mrn)
                 known = {(each.mrn, each.reason): each.is_set for each in flags}
@@ -310,6 +332,7 @@ class PatientProtections:
                     ProtectionFlag(*key, time_ms, new) for key, new in wanted.items() if new != known.get(key, False)
                 ]
             self._keep(changes)
+            self.new_marks |= new_marks
         return bool(changes)
 
     def merge(self, reported_flags: Iterable[ProtectionFlag]) -> None:
@@ -385,7 +408,9 @@ def _has_same_system(mrn: str, other: str) -> bool:
 
 
 def _adopt_flags(merger: Merger) -> None:
-    own = PatientProtections(merger.own)
+    own = merger.component(PatientProtections)
+    # Only the predecessor knew what its flags mean. They protect until this hospital is asked.
+    own.answers.keep_met_flags(PatientProtections(merger.old)._find_flag_names())
     for flags in PROTECTIONS.open(merger.old).values():
         for flag in flags:
             if flag.is_set:

@@ -34,6 +34,8 @@ export default {
 
   'task.emergency': 'Notfall',
   'task.complaint': 'Beschwerde',
+  'task.questions': 'Fragen',
+  'inbox.questions': { one: 'Bei einem Formular, Kennzeichen oder Code muss CareTrace raten', other: 'Bei {count} Formularen, Kennzeichen oder Codes muss CareTrace raten' },
   'task.duplicates': 'Doppelt erfasstes Personal',
   'duplicates.task': 'Sperren von Patienten erfassen vielleicht einen neuen Schlüssel oder Zugang nicht',
   'duplicates.pairs': '{count} Paare',

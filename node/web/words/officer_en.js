@@ -34,6 +34,8 @@ export default {
 
   'task.emergency': 'Emergency',
   'task.complaint': 'Complaint',
+  'task.questions': 'Questions',
+  'inbox.questions': { one: 'CareTrace has to guess what one form, flag or code means', other: 'CareTrace has to guess what {count} forms, flags or codes mean' },
   'task.duplicates': 'Staff listed twice',
   'duplicates.task': 'Patients\' blocks may miss a new key or login',
   'duplicates.pairs': '{count} pairs',

@@ -94,6 +94,7 @@ export default {
   'nav.log': 'Protokoll',
   'page.breach': 'Datenschutzverletzung',
   'page.reviews': 'Signierte Prüfungen',
+  'page.questions': 'Fragen zu Formularen und Codes',
   'page.duplicates': 'Doppelt erfasstes Personal',
   'page.deliveries': 'Protokollquellen',
   'signedFor.identity.register_patient': 'Für {who}: die Registrierung einer Person.',

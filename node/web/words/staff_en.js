@@ -94,6 +94,7 @@ export default {
   'nav.log': 'Access log',
   'page.breach': 'Data breach',
   'page.reviews': 'Signed reviews',
+  'page.questions': 'Questions about forms and codes',
   'page.duplicates': 'Staff listed twice',
   'page.deliveries': 'Log feeds',
   'signedFor.identity.register_patient': 'For {who}: the registration of a patient.',

@@ -13,6 +13,7 @@ from node.settings.changes import edit_settings
 from node.settings.config import ConfigError, parse_config
 from tests.support.invented_week import CASES, SETTINGS, complete, form, invent_week
 from tests.support.memory import peak_bytes
+from tests.support.mock_ehr import opt_out
 from tests.support.program import caretrace
 
 CONFIG = parse_config(SETTINGS.encode(), {})
@@ -111,7 +112,7 @@ def test_resources_give_one_result_however_they_are_saved(tmp_path, files):
     report = report_of(tmp_path, *files)
 
     assert rows(report, "form", "flag", "code") == {
-        ("F17", "deny", "in doubt; task", 1, 1),
+        ("F17", "deny", "in doubt; question", 1, 1),
         ("Patient.meta.security", "VIP", "closed", 1, 1),
         ("SENS", "confidentiality", "unknown; withheld from other hospitals' treatments", 1, 1),
         ("D17", "urn:local", "unknown; withheld if she hides any topic", 1, 1),
@@ -198,7 +199,17 @@ def test_a_name_in_a_form_is_not_shown_if_only_a_reference_has_it(tmp_path):
 def test_the_name_of_a_form_is_shown_once_several_patients_have_it(tmp_path):
     sent = (message(form("X1^Ward rounds^L", "R"), person=f"{mrn}^^^NORTH^MR") for mrn in range(101, 106))
 
-    assert rows(report_of(tmp_path, b"".join(sent)), "form") == {("X1, WARD ROUNDS", "R", "in doubt; task", 5, 5)}
+    assert rows(report_of(tmp_path, b"".join(sent)), "form") == {("X1, WARD ROUNDS", "R", "in doubt; question", 5, 5)}
+
+
+def test_consents_in_standard_codes_are_no_question(tmp_path):
+    generic = opt_out("p1") | {"category": [{"coding": [{"system": "http://loinc.org", "code": "59284-0"}]}]}
+    permission = generic | {"id": "c2", "policyRule": None, "provision": {"type": "permit"}}
+
+    report = report_of(tmp_path, json.dumps([generic, permission]).encode())
+
+    assert ({each[2] for each in rows(report, "form")}, report.settings) == ({"closed", "nothing; ends an opt-out"}, [])
+    assert report.questions == 0
 
 
 def test_the_settings_keep_the_present_entries_and_are_refused_until_they_are_completed(folder):

@@ -4,7 +4,7 @@
 |---|---|
 | ``patient_index`` | runs the master patient index |
 | ``discovery`` | matches charts between hospitals, by ``discovery_messages`` |
-| ``undecided_choices`` | reads the forms of open tasks again with today's settings |
+| ``undecided_choices`` | reads stored forms again with today's settings and answers |
 | ``named_matches`` | tells the hospitals of a patient's charts of each other's charts |
 | ``person_notices`` | tells the hospitals of her verified charts of an opt-out, a death and hidden topics |
 | ``partners`` | checks the setting that names the hospitals to ask |

@@ -9,12 +9,13 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple, get_args
 
+from node.formats.fhir.consent_forms import Question
 from node.hospital.ehr.rehearsal.privacy import PersonalWords
 from node.hospital.ehr.rehearsal.report import NOT_SHOWN, Finding, OpenSetting, Topic
 
 NEW_TEXTS_MAX = 200
 NO_PATIENT = -1
-_STANDARD_FORMS = (("001",), ("Consent",))
+_STANDARD_FORMS = ("001", "Consent", "59284-0", "57016-8", "IDSCL", "INFA")
 """Naming one of these would change what all standard refusals do."""
 _HIDDEN = "\0"
 """Stands for the further texts of one patient."""
@@ -27,6 +28,7 @@ class Sighting(NamedTuple):
         effect: what the node would do, in its own words.
         detail: says more, and may quote the sender.
         table: the setting in which the operator should name it; empty if nothing is open.
+        question: what the node would ask the privacy officer without that setting.
     """
 
     topic: Topic
@@ -35,6 +37,7 @@ class Sighting(NamedTuple):
     effect: str
     detail: str = ""
     table: str = ""
+    question: Question | None = None
 
 
 @dataclass(slots=True)
@@ -82,11 +85,15 @@ class FindingCounter:
         ]
         return sorted(found, key=lambda each: (get_args(Topic).index(each.topic), -each.count, each.name, each.value))
 
+    def count_questions(self) -> int:
+        """Count the questions that the node would ask."""
+        return len({sighting.question for sighting in self._counts} - {None})
+
     def open_settings(self) -> list[OpenSetting]:
         """Return the entries that the settings lack, as far as their names may be shown."""
         hints = dict[tuple[str, tuple[str, ...]], str]()
         for shown, _ in self._as_shown():
-            is_standard = shown.table == "consent_forms" and shown.names in _STANDARD_FORMS
+            is_standard = shown.table == "consent_forms" and shown.names[0] in _STANDARD_FORMS
             if shown.table and not is_standard and not any(NOT_SHOWN in each for each in _keys_of(shown)):
                 hints.setdefault((shown.table, _keys_of(shown)), ", ".join(shown.names[1:]))
         return [OpenSetting(table=table, keys=keys, hint=hint) for (table, keys), hint in sorted(hints.items())]

@@ -6,43 +6,20 @@ from datetime import date
 
 from node.formats.fhir.consent_forms import ConsentForms, strictest
 from node.formats.fhir.privacy_choices import TASK_READINGS, PrivacyChoice, has_opt_out_expired, opt_out_flags
+from node.hospital.ehr.questions.rules import HospitalScale
 from node.hospital.ehr.statements.model import Protection, SharingChoice, Source, Statement
 from node.hospital.ehr.statements.rules import APPLIED, Known, decide
 from node.hospital.people.opt_out_rules import StoredChoice, apply_choices, choices_for_tasks, refusals_in_force
 from node.hospital.people.protections import is_flag_of_mark
-from node.settings.config import EhrSettings, ProtectionPolicy, Step
-
-_STEPS_OF_POLICIES: dict[ProtectionPolicy, Step] = {"closed": "closed", "emergency": "protected", "open": "nothing"}
-
-
-class HospitalScale:
-    """The scale of doubt under one hospital's settings."""
-
-    def __init__(self, settings: EhrSettings) -> None:
-        self.forms = ConsentForms(settings.consent_forms, settings.consent_values)
-        self.step_of_opt_out = _STEPS_OF_POLICIES[settings.opt_out_policy]
-        self._policy_at = settings.policy_at
-
-    def step_of_choice(self, choice: PrivacyChoice) -> Step:
-        """Return what a form does."""
-        return self.step_of_opt_out if choice.step == "closed" else choice.step
-
-    def step_of_flag(self, mark: str) -> Step:
-        """Return what a flag or a label does."""
-        return _STEPS_OF_POLICIES[self._policy_at(self.forms.step_of_flag(mark))]
-
-    def is_task(self, mark: str) -> bool:
-        """Tell whether a flag protects only because nobody has said what it means."""
-        is_unknown = self.forms.step_of_flag(mark) == "protected" and not self.forms.names_flag(mark)
-        return is_unknown and self.step_of_flag(mark) != "nothing"
+from node.settings.config import Step
 
 
 @dataclass(slots=True)
 class RehearsedPatient:
-    """Her general ``choices``, the steps of her open ``tasks`` by their sources and terms, and her flags' ``marks``."""
+    """Her general ``choices``, her open ``tasks`` by their sources and terms, and her flags' ``marks``."""
 
     choices: list[StoredChoice] = field(default_factory=list)
-    tasks: dict[tuple[str, str], Step] = field(default_factory=dict)
+    tasks: dict[tuple[str, str], PrivacyChoice] = field(default_factory=dict)
     marks: set[str] = field(default_factory=set)
     protected_s: int = 0
 
@@ -63,18 +40,18 @@ class RehearsedPatient:
         self.choices = apply_choices(self.choices, choices, now_ms)
         stated = [*choices_for_tasks(self.choices, choices, flagged, forms)]
         sources = {each.source for each in stated}
-        self.tasks = {key: step for key, step in self.tasks.items() if key[0] not in sources}
-        self.tasks |= {(each.source, each.terms): each.step for each in stated if each.reading in TASK_READINGS}
+        self.tasks = {key: task for key, task in self.tasks.items() if key[0] not in sources}
+        self.tasks |= {(each.source, each.terms): each for each in stated if each.reading in TASK_READINGS}
 
     def step(self, scale: HospitalScale, today: date) -> Step:
         """Return her place on the scale."""
         refusals = refusals_in_force(self.choices, scale.forms)
         flags = opt_out_flags(PrivacyChoice(source=e.source, reading="opt-out", last_day=e.last_day) for e in refusals)
-        steps = [*self.tasks.values(), *map(scale.step_of_flag, self.marks)]
+        steps = [*(task.step for task in self.tasks.values()), *map(scale.step_of_flag, self.marks)]
         if any(is_set and not has_opt_out_expired(flag, today) for flag, is_set in flags.items()):
             steps.append(scale.step_of_opt_out)
         return strictest(steps)
 
-    def count_tasks(self, scale: HospitalScale) -> int:
-        """Count the desk's tasks about her forms and flags."""
-        return len({source for source, _ in self.tasks}) + sum(map(scale.is_task, self.marks))
+    def count_tasks(self) -> int:
+        """Count the desk's tasks about her forms."""
+        return len({task.source for task in self.tasks.values() if not task.open_question})

@@ -36,13 +36,15 @@ from node.hospital.ehr.hl7.errors import NO_MRN, Hl7MessageError
 from node.hospital.ehr.hl7.message_store import convert_message, types_lost_without
 from node.hospital.ehr.hl7.own_mrns import MrnReader
 from node.hospital.ehr.hl7.visit_tracker import restrictions_in
+from node.hospital.ehr.questions.rules import HospitalScale
 from node.hospital.ehr.rehearsal import sightings
 from node.hospital.ehr.rehearsal.findings import NO_PATIENT, FindingCounter, Sighting
-from node.hospital.ehr.rehearsal.patients import HospitalScale, RehearsedPatient
+from node.hospital.ehr.rehearsal.patients import RehearsedPatient
 from node.hospital.ehr.rehearsal.privacy import PersonalWords
 from node.hospital.ehr.rehearsal.report import OpenSetting, RehearsalReport, UnreadFiles
 from node.hospital.ehr.rehearsal.samples import Sample, Unreadable
 from node.hospital.ehr.statements.model import EHR, Protection, SharingChoice, Source, Statement
+from node.hospital.people.code_answers import forms_of
 from node.hospital.people.protections import protection_flags_from_ehr
 from node.settings.config import Config
 
@@ -61,7 +63,7 @@ class Rehearsal:
         self._settings = source
         self._conversion = ConversionSettings(source)
         self._mrns = MrnReader(config)
-        self._scale = HospitalScale(source)
+        self._scale = HospitalScale(source, forms_of(source))
         self._today = now.astimezone(UTC).date()
         self._now_ms = int(now.timestamp() * 1000)
         tables = (source.consent_forms, source.consent_values, source.sensitive_tests, source.sender_encodings)
@@ -97,7 +99,8 @@ class Rehearsal:
             resources=self._totals["resources"],
             unusable=self._totals["unusable"],
             steps={step: steps[step] for step in STEPS},
-            tasks=sum(each.count_tasks(self._scale) for each in self._restricted.values()),
+            questions=self._counter.count_questions(),
+            tasks=sum(each.count_tasks() for each in self._restricted.values()),
             findings=self._counter.findings(),
             unread=[*self._unread.values()],
             settings=[*map(self._with_letters, self._counter.open_settings())],

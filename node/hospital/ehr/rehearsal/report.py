@@ -44,7 +44,8 @@ class RehearsalReport(Struct, kw_only=True):
     Attributes:
         unusable: how many of the messages it would park or refuse.
         steps: how many patients would be on each step of the scale of doubt at the end.
-        tasks: how many tasks about forms and flags the desk would have then.
+        questions: about how many forms, flags and confidentiality codes the privacy officer would be asked.
+        tasks: how many refusals the desk would have to read for single patients.
     """
 
     files: int
@@ -52,6 +53,7 @@ class RehearsalReport(Struct, kw_only=True):
     resources: int
     unusable: int
     steps: dict[str, int]
+    questions: int
     tasks: int
     findings: list[Finding]
     unread: list[UnreadFiles]

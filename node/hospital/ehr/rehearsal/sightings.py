@@ -8,11 +8,11 @@ from typing import Any
 from node.formats.analysis.classification import Classification, classify_resource
 from node.formats.conversion.facts import Conversion
 from node.formats.conversion.settings import ConversionSettings
-from node.formats.fhir.consent_forms import field_and_value_of
+from node.formats.fhir.consent_forms import Question, field_and_value_of
 from node.formats.fhir.elements import objects_at, texts_at
 from node.formats.fhir.privacy_choices import TASK_READINGS, PrivacyChoice
+from node.hospital.ehr.questions.rules import HospitalScale
 from node.hospital.ehr.rehearsal.findings import Sighting
-from node.hospital.ehr.rehearsal.patients import HospitalScale
 from node.hospital.ehr.statements.model import Protection
 from node.hospital.people.protections import LABELS
 
@@ -31,16 +31,12 @@ _CONCEPTS_KEPT = 8192
 
 def sight_form(choice: PrivacyChoice, scale: HospitalScale) -> Sighting:
     """Return the sighting of a CON segment or a Consent."""
-    forms = scale.forms
-    is_task = choice.reading in TASK_READINGS
-    effect = _REMARKS.get(choice.reading) or scale.step_of_choice(choice) + "; task" * is_task
-    if forms.is_named(choice.form):
-        # A refusal with limits needs a person. But to refuse a form for opting out may refuse nothing.
-        is_open = choice.reading == "undecided" or (is_task and forms.meaning_of(choice.form) == "opt-out")
-        table = "consent_values" if is_open and not forms.meaning_of_value(choice.form, choice.value) else ""
-    else:
-        table = "" if choice.reading == "unrelated" else "consent_forms"
-    return Sighting("form", choice.form, choice.value, effect, table=table)
+    question = choice.open_question
+    effect = _REMARKS.get(choice.reading) or scale.step_of_choice(choice)
+    if question is None:
+        return Sighting("form", choice.form, choice.value, effect + "; task" * (choice.reading in TASK_READINGS))
+    table = "consent_values" if question.kind == "status" else "consent_forms"
+    return Sighting("form", choice.form, choice.value, f"{effect}; question", table=table, question=question)
 
 
 def sight_flag(flag: Protection, scale: HospitalScale) -> Sighting:
@@ -48,8 +44,9 @@ def sight_flag(flag: Protection, scale: HospitalScale) -> Sighting:
     field, value = field_and_value_of(flag.mark)
     if not flag.restricts:
         return Sighting("flag", (field,), value if " " in flag.mark else "", "nothing; ends this flag")
-    if scale.is_task(flag.mark):
-        return Sighting("flag", (field,), value, f"{scale.step_of_flag(flag.mark)}; task", table="consent_forms")
+    if question := scale.question_of_flag(flag.mark):
+        effect = f"{scale.step_of_flag(flag.mark)}; question"
+        return Sighting("flag", (field,), value, effect, table="consent_forms", question=question)
     return Sighting("flag", (field,), value, scale.step_of_flag(flag.mark))
 
 
@@ -66,7 +63,8 @@ def sight_record(found: Classification, settings: ConversionSettings) -> Iterato
             yield Sighting("code", (code,), "confidentiality", f"label {label}")
         else:
             effect = "unknown; withheld from other hospitals' treatments"
-            yield Sighting("code", (code,), "confidentiality", effect, table="confidentiality_codes")
+            question = Question("confidentiality", code)
+            yield Sighting("code", (code,), "confidentiality", effect, table="confidentiality_codes", question=question)
     for system, code in found.bare_codes:
         yield _sight_named_code(system, code, settings) or Sighting(
             "code", (code,), system, "unknown; withheld if she hides any topic", table="sensitive_tests"

@@ -269,13 +269,14 @@ class StatementService:
             self.update_pause(waiting.mrn)
 
     def update_pause(self, mrn: str) -> None:
-        """Give a patient's pause the step that today's settings give the statements behind it. This blocks."""
+        """Give a patient's pause the step that the statements behind it have today. This blocks."""
         mrn = self._store.own_mrn(mrn) or mrn
         with self.files.transaction():
             steps = {each: self._step_of(each.statement) for each in self._behind_pause(mrn)}
             for each in [each for each, step in steps.items() if step == "nothing"]:
-                self.files.remove(each)
                 del steps[each]
+                if not self._depends_on_answer(each.statement):
+                    self.files.remove(each)
             pause = PrivacyChoice(
                 source=PAUSE,
                 reading="task" if steps else "ended",
@@ -283,6 +284,16 @@ class StatementService:
                 has_unknown_subject=strictest(steps.values()) == "in doubt",
             )
             self._opt_outs.tasks.record(self._store.stored_spelling(mrn), [pause])
+
+    def find_paused(self) -> list[str]:
+        """Return the MRNs under which a file's restriction waits. This blocks."""
+        return [each.mrn for each in self.files.waiting() if each.statement.restricts]
+
+    def _depends_on_answer(self, statement: Statement) -> bool:
+        """An answer may be changed, so such a statement is kept although it does nothing."""
+        if isinstance(statement, SharingChoice):
+            return bool((choice := self._read_again(statement.choice)) and choice.asked)
+        return isinstance(statement, Protection) and bool(self._opt_outs.forms.question_of_flag(statement.mark))
 
     def forms_behind_pause(self, mrn: str) -> list[str]:
         """Return the forms and flags that pause a patient, in their own words. This blocks."""
@@ -302,10 +313,12 @@ class StatementService:
         forms = self._opt_outs.forms
         if not isinstance(statement, SharingChoice):
             return forms.step_of_flag(statement.mark) if isinstance(statement, Protection) else "nothing"
-        today = datetime.fromtimestamp(self._context.now_s(), UTC).date()
-        original = statement.choice.original
-        choice = read_again(original, today, forms) if original else statement.choice
+        choice = self._read_again(statement.choice)
         return choice.step if choice else "nothing"
+
+    def _read_again(self, choice: PrivacyChoice) -> PrivacyChoice | None:
+        today = datetime.fromtimestamp(self._context.now_s(), UTC).date()
+        return read_again(choice.original, today, self._opt_outs.forms) if choice.original else choice
 
     def _remember(self, mrn: str, statement: Statement, decision: Decision) -> None:
         """Store what the next file's statements are compared with."""

@@ -1,7 +1,7 @@
 """Registers pre-admitted patients shortly before their date. A cancelled plan thus leaves nothing on the ledger."""
 
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import override
 
 from node.hospital.ehr.stays.rules import Situation, care_periods
@@ -31,6 +31,19 @@ class PreAdmissionWorker(SingleJobWorker):
         self._limits = treatments.limits
         self._situations = treatments.situations
         self._admit = admit
+
+    async def consider(self, mrns: Sequence[str]) -> None:
+        """Also register those of some patients who have a visit now. A flag may have kept them from getting a chart."""
+        situations = self._situations
+
+        def add() -> None:
+            with situations.plans.transaction():
+                for mrn in mrns:
+                    if situations.index.mrn_index.owner(mrn) is None:
+                        situations.plans.put(mrn, mrn)
+
+        await in_thread(add)
+        self.enqueue(None)
 
     @override
     async def do(self) -> bool:

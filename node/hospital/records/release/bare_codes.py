@@ -1,4 +1,6 @@
-"""Lists the unknown codes for which diagnoses and medicines are withheld, so that the operator labels each once."""
+"""Lists the unknown codes for which diagnoses and medicines are withheld, so that the hospital labels each once."""
+
+from collections import Counter
 
 from node.hospital.member.context import MemberContext
 from node.hospital.people.linked_charts import ChartRelationStore
@@ -13,26 +15,28 @@ REFRESH_EVERY_MS = 600_000
 
 
 class BareCodeReport:
-    """Finds the ``codes`` without a label in the charts of patients who hide a topic. It names no patient."""
+    """Finds these codes in the charts of patients who hide a topic, with the ``systems``. It names no patient."""
 
     def __init__(self, context: MemberContext, held: HeldRecords, relations: ChartRelationStore) -> None:
         self._context = context
         self._held = held
         self._relations = relations
         self._due_ms = 0
-        self.codes = list[str]()
+        self.patient_counts = Counter[str]()
+        self.systems = dict[str, str]()
 
-    def refresh(self) -> None:
+    def refresh(self, *, is_due: bool = False) -> None:
         """Find the codes again, if that is due. This blocks on the disk."""
-        if (now_ms := self._context.wall_ms()) < self._due_ms:
+        if (now_ms := self._context.wall_ms()) < self._due_ms and not is_due:
             return
         state = self._context.state
-        label_of = self._held.conversion_settings.label_of_clinical_code
         doubts = self._held.doubts
-        causes = set[str]()
+        counts = Counter[str]()
         for chart in doubts.charts_with(SOME_CODE):
             if hides_topic(state, chart, person_of(self._relations, state, chart).restricting):
-                causes.update(*(doubts.of_record(record) for record, _ in current_records(state, chart)))
-        codes = unknown_codes_among(causes).values()
-        self.codes = sorted({f"{code} ({system})" if system else code for system, code in codes if not label_of(code)})
+                causes = set[str]().union(*(doubts.of_record(record) for record, _ in current_records(state, chart)))
+                systems = {code.upper(): system for system, code in unknown_codes_among(causes).values()}
+                counts.update(systems.keys())
+                self.systems |= systems
+        self.patient_counts = counts
         self._due_ms = now_ms + REFRESH_EVERY_MS

@@ -29,8 +29,8 @@ export async function show(here) {
   const [, listId, name] = here.argument.match(/^([0-9a-f]{12,})?-?(c[0-9a-f]{9})?$/) ?? [];
   if (name) return showCase(here, listId, name);
   const days = DAYS.includes(here.argument) ? here.argument : '';
-  const [duplicates, emergencies, asked, complaints, found] = await Promise.all([
-    loadDuplicates(here), emergenciesOf(here), askNode(here, 'requests'), askNode(here, 'complaints'),
+  const [questions, duplicates, emergencies, asked, complaints, found] = await Promise.all([
+    get(here.me, '/v1/officer/open-questions'), loadDuplicates(here), emergenciesOf(here), askNode(here, 'requests'), askNode(here, 'complaints'),
     askNode(here, 'cases', { list_id: listId, from_ms: days ? daysAgo(Number(days)) : null, limit: CASES_SHOWN, looks: 1 }),
   ]);
   /** @type {Case[]} */
@@ -39,9 +39,9 @@ export async function show(here) {
   const caseTasks = (/** @type {Case[]} */ some) => some.map((each) => caseTask(found.list_id, each));
   // The law and the ledger set the first deadlines. Cases follow by their weight.
   const tasks = [...emergencies, ...asked.requests.map(requestTask), ...complaints.complaints.map(complaintTask)]
-    .sort((a, b) => a.due.localeCompare(b.due)).concat(duplicateTasks(duplicates), caseTasks(open));
+    .sort((a, b) => a.due.localeCompare(b.due)).concat(questionTasks(questions.open), duplicateTasks(duplicates), caseTasks(open));
   const counts = { emergencies: emergencies.length, requests: asked.total, complaints: complaints.total, cases: found.open };
-  const shown = tasks.filter(({ kind }) => kind !== 'duplicates').length;
+  const shown = tasks.filter(({ kind }) => !['questions', 'duplicates'].includes(kind)).length;
   const waiting = Object.values(counts).reduce((sum, count) => sum + count, 0);
   return html`<div class="officer stack">
     <div class="row spread"><h1>${words('page.inbox')}</h1>${periods(found.scope.is_pending ? '' : days || null)}</div>
@@ -51,6 +51,7 @@ export async function show(here) {
     ${shown < waiting ? html`<p class="soft">${words('officer.cut', { shown: number(shown), total: number(waiting) })}</p>` : omitted}
     <div>
       ${checked(found)}
+      ${questions.open ? omitted : html`<p class="no-print"><a href="#questions">${words('page.questions')}</a></p>`}
       ${duplicates.linked.length ? html`<p class="no-print"><a href="#duplicates">${words('duplicates.linked', { count: number(duplicates.linked.length) })}</a></p>` : omitted}
       ${judged.length ? html`<details><summary>${words('inbox.judged', { count: number(judged.length) })}</summary>
         ${taskTable('judged', caseTasks(judged))}</details>` : omitted}
@@ -107,6 +108,12 @@ async function emergenciesOf({ me, names }) {
     who: named(names.person(each.practitioner).name, names.person(each.practitioner).about), whom: names.patient(each.patient),
   }));
 }
+
+/**
+ * @param {number} count of the open questions about forms, flags and codes
+ * @returns {Task[]}
+ */
+const questionTasks = (count) => (count ? [{ kind: 'questions', href: '#questions', due: '', who: '', whom: '', why: words('inbox.questions', { count }) }] : []);
 
 /**
  * One task for all pairs, because a hospital may have hundreds after a change of its login provider.

@@ -87,7 +87,7 @@ async def types_in_doubt(site, patient):
 
 
 async def conditions_of(site):
-    await site.node.ehr.read_unknown_codes()
+    await site.node.ehr.count_questions()
     return [each.code for each in site.node.ehr.conditions()]
 
 
@@ -129,7 +129,7 @@ async def test_standard_codes_withhold_nothing(north, south):
     await add_gout(north, "PATRPT", system="http://terminology.hl7.org/CodeSystem/v3-ObservationValue")
 
     assert await south.see("901", DIAGNOSIS) == ["Asthma", "Gout", "HTEST", "N", "Normal", "PSY", "R", "VIP"]
-    assert "confidentiality_codes_unknown" not in await conditions_of(north)
+    assert "questions_open" not in await conditions_of(north)
 
 
 @in_region
@@ -138,12 +138,12 @@ async def test_the_operators_task_outlasts_a_start_and_a_harmless_code_opens_its
     await add_gout(north, "SENS")
     await north.region.settle()
     start(north)
-    assert "confidentiality_codes_unknown" in await conditions_of(north)
+    assert "questions_open" in await conditions_of(north)
 
     start(north, confidentiality_codes={"sens": "N"})
 
     assert await south.see("901", DIAGNOSIS) == ["Asthma", "Gout"]
-    assert "confidentiality_codes_unknown" not in await conditions_of(north)
+    assert "questions_open" not in await conditions_of(north)
 
 
 @pytest.mark.parametrize(
@@ -153,13 +153,13 @@ async def test_the_operators_task_outlasts_a_start_and_a_harmless_code_opens_its
 async def test_very_restricted_is_a_task_until_the_operator_confirms_or_lowers_it(north, south, codes, last):
     await admit(north, south)
     await add_gout(north, "V")
-    assert "confidentiality_codes_unknown" in await conditions_of(north)
+    assert "questions_open" in await conditions_of(north)
 
     start(north, confidentiality_codes=codes)
     await convert_stored(north)
 
     assert await south.see("901", DIAGNOSIS) == ["Asthma", last]
-    assert "confidentiality_codes_unknown" not in await conditions_of(north)
+    assert "questions_open" not in await conditions_of(north)
 
 
 @pytest.mark.parametrize(("hides_it", "found"), [(True, ["Asthma"]), (False, ["Asthma", "Gout", "Psoriasis"])])
@@ -520,7 +520,7 @@ async def test_a_bare_code_is_served_and_is_no_task_while_she_hides_nothing(nort
     await add_bare_code(north)
 
     assert (await count_diagnoses(south, ada), await types_in_doubt(south, ada)) == (2, [])
-    assert "clinical_codes_unknown" not in await conditions_of(north)
+    assert "questions_open" not in await conditions_of(north)
 
 
 @pytest.mark.parametrize(("label", "count"), [("N", 2), ("PSY", 2), ("HIV", 1)])
@@ -531,13 +531,13 @@ async def test_a_bare_code_is_withheld_despite_a_consent_until_the_operator_labe
     north.region.chain.grant(ada, provision(members=("south",), purposes=("TREAT",)))
     await add_bare_code(north)
     assert (await count_diagnoses(south, ada), await types_in_doubt(south, ada)) == (1, [["Condition"]])
-    assert "clinical_codes_unknown" in await conditions_of(north)
+    assert "questions_open" in await conditions_of(north)
 
     start(north, sensitive_tests={"86406008": label})
     await convert_stored(north)
 
     assert (await count_diagnoses(south, ada), await types_in_doubt(south, ada)) == (count, [])
-    assert "clinical_codes_unknown" not in await conditions_of(north)
+    assert "questions_open" not in await conditions_of(north)
 
 
 def summary_with_a_bare_code(own_id="1"):
@@ -688,6 +688,8 @@ async def test_a_form_that_may_be_an_opt_out_pauses_sharing_until_the_desk_decid
     await sign(north, name, status)
     assert (await south.see("901"), await north.see("101")) == ([GAP], ["Penicillin"])
 
+    (asked,) = await north.questions()
+    await north.answer(asked["code"], "desk")
     await north.decide(task, decision)
 
     await sign(north, name, status)

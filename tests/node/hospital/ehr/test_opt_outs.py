@@ -227,10 +227,10 @@ HISTORIES = {
     "a named policy": ("closed", {"policyRule": None, "provision": None, "policy": [{"uri": "urn:north:no-sharing"}]}),
     "a local code with the form's name": ("closed", con("", "A", consent_type="417^HIE OPT OUT^L")),
     "only the form's name": ("closed", con("", "A", consent_type="^HIE OPT OUT"), con("", "A", consent_type="^Card")),
-    "an unknown status": ("open unknown_choice", con("HIE OPT OUT", "Signed")),
+    "an unknown status": ("open", con("HIE OPT OUT", "Signed")),
     "an unknown status, then a known one": ("open", con("HIE OPT OUT", "Signed"), con("HIE OPT OUT", "X")),
     "an unknown status after an opt-out": ("closed stale_opt_out", con("HIE OPT OUT", "A"), con("HIE OPT OUT", "Void")),
-    "an unknown status on a form for opting in": ("open unknown_choice", con("CARE NETWORK", "Signed")),
+    "an unknown status on a form for opting in": ("open", con("CARE NETWORK", "Signed")),
     "no status on a form for opting in": ("open", con("CARE NETWORK", "")),
     "no text messages": ("open", {"category": [{"text": "Text messages"}]}),
     "a rescinded release to an insurer": ("open", con("INSURER", "X")),
@@ -328,13 +328,14 @@ async def test_an_opt_out_that_release_0_11_has_stored_outlasts_the_setting_but_
 
 
 @in_region
-async def test_registration_papers_are_one_warning_for_the_operator_and_no_task(north, south):
+async def test_registration_papers_are_one_question_and_no_task(north, south):
     connect(north, south)
     papers = con("", "RECEIVED", consent_type="Insurance card") + "\rCON|2|F17"
 
     await state_in_turn(north, "101", papers, papers)
 
-    assert (await north.tasks(), conditions_of(north)) == ([], ["consent_forms_unknown"])
+    assert (await north.tasks(), [each["code"] for each in await north.questions()]) == ([], ["F17"])
+    assert conditions_of(north) == ["questions_open"]
     assert (await north.desk("/v1/source"))["consent_forms"] == [
         {"names": ["F17"], "value": "", "counts_as": "unknown", "count": 2},
         {"names": ["INSURANCE CARD"], "value": "RECEIVED", "counts_as": "unrelated", "count": 2},
@@ -372,6 +373,8 @@ async def test_an_opt_out_form_with_an_unknown_status_pauses_sharing_until_the_d
     assert north.chart("101") in in_emergency
     assert not is_closed(north, "101")
 
+    (asked,) = await north.questions()
+    await north.answer(asked["code"], "desk")
     await north.decide("unknown_choice", decision)
 
     await state_in_turn(north, "101", choice)
@@ -408,12 +411,16 @@ async def test_naming_a_status_decides_all_its_tasks_and_keeps_the_standard_ones
         north.put_patient(mrn, "Eve Quill", born=f"{1850 + int(mrn)}-01-02")
     for mrn, choices in histories.items():
         await state_in_turn(north, mrn, *choices)
-    assert (await admit_and_read(south, "first"), len(await north.tasks())) == (["record.in_doubt"], 5)
+    assert await admit_and_read(south, "first") == ["record.in_doubt"]
+    assert ([task["kind"] for task in await north.tasks()], len(await north.questions())) == (["stale_opt_out"], 4)
 
     named = {"Signed": "opt-out", "": "ignored"}
     connect(north, south, forms=FORMS, values={"HIE OPT OUT": named, "urn:north:*": named})
 
-    assert [task["first"]["number"][-3:] for task in await north.tasks()] == ["105"]
+    assert (await north.tasks(), [each["code"] for each in await north.questions()]) == (
+        [],
+        ["HIE OPT OUT, 001 = LOST"],
+    )
     await state_in_turn(north, "106", con("HIE OPT OUT", "A"))
     assert [mrn for mrn in (*histories, "106") if is_closed(north, mrn)] == ["102", "103", "104", "106"]
     assert await south.see("901") == ["Penicillin"]
@@ -474,4 +481,4 @@ async def test_many_later_forms_displace_no_open_task(north, south):
         )
 
     assert await admit_and_read(south, "first") == ["record.in_doubt"]
-    assert "unknown_choice" in [task["kind"] for task in await north.tasks()]
+    assert [each["now"] for each in await north.questions()] == [{"paused": 1}]

@@ -1,4 +1,4 @@
-"""A rehearsal foretells what the feed does, and its completed settings leave only real refusals and protections."""
+"""A rehearsal foretells what the feed does, and its settings or answers leave only real refusals and protections."""
 
 import json
 import os
@@ -11,7 +11,7 @@ from node.formats.fhir.consent_forms import STEPS, strictest
 from node.hospital.ehr.rehearsal.sightings import WAITS
 from node.settings.home import Home, load_config
 from tests.support.converting_town import converting_town
-from tests.support.invented_week import CASES, SETTINGS, complete, invent_week, mrn_of
+from tests.support.invented_week import CASES, MEANINGS, SETTINGS, complete, invent_week, mrn_of
 from tests.support.mock_ehr import SYSTEM
 from tests.support.program import caretrace
 
@@ -25,7 +25,9 @@ def step_at_the_node(town, number):
     mrns = [f"{SYSTEM}|{mrn_of(number)}"]
     by_policy = {"closed": "closed", "emergency": "protected", "open": "nothing"}
     steps = (each.step for each in store.opt_outs.tasks.waiting_of(mrns))
-    return strictest([by_policy[store.registrar.protections.policy_for(mrns)], *steps])
+    protections = store.registrar.protections
+    of_flags = "in doubt" if protections.is_in_doubt(mrns) else "nothing"
+    return strictest([by_policy[protections.policy_for(mrns)], of_flags, *steps])
 
 
 async def start_with_the_settings(town, folder):
@@ -63,7 +65,7 @@ async def test_the_feed_does_what_was_rehearsed_before_and_after_the_settings_ar
 
         counts = await counts_at_the_node(town, admissions)
         assert counts == {name: rehearsed[name] for name in counts}
-        assert all((*counts["steps"].values(), counts["tasks"], counts["unusable"]))
+        assert [name for name, count in (counts["steps"] | counts).items() if not count] == ["protected", "tasks"]
         forms = Counter()
         for (names, value, _), count in town.north.ehr.index.store.opt_outs.arrivals.items():
             forms[names[0], value] += count
@@ -83,3 +85,35 @@ async def test_the_feed_does_what_was_rehearsed_before_and_after_the_settings_ar
         wanted = [CASES[number % len(CASES)][2] for number in range(admissions)]
         assert [step_at_the_node(town, number) for number in range(admissions)] == wanted
         assert ((await town.north.ehr.worklist.show_tasks()).total, counts["unusable"]) == (0, 0)
+
+
+@pytest.mark.parametrize(
+    "admissions", [pytest.param(len(CASES), marks=pytest.mark.slow), pytest.param(500, marks=pytest.mark.long)]
+)
+async def test_the_officer_gets_the_rehearsals_questions_and_her_answers_need_no_start(tmp_path, admissions):
+    (tmp_path / "home").mkdir()
+    (tmp_path / "home/config.toml").write_text(SETTINGS + 'sender_encodings = { ED = "windows-1252" }')
+    async with converting_town(tmp_path) as town:
+        town.town.vote_for_treatments()
+        week = [*invent_week(admissions, town.chain.wall_ms() / 1000)]
+        (tmp_path / "week.hl7").write_bytes(b"".join(week))
+        await start_with_the_settings(town, tmp_path)
+        ehr = town.north.ehr
+        for message in week:
+            await ehr.admissions.handle_message(message)
+        await town.town.settle()
+
+        asked = (await ehr.questions.show()).questions
+        assert sorted(each.code for each in asked) == sorted(MEANINGS.keys() - {"ED", "LOC774"})
+        assert len(asked) == json.loads(rehearse(tmp_path, "--json"))["questions"]
+        assert (await ehr.worklist.show_tasks()).total == 0
+
+        for each in asked:
+            answer = MEANINGS[each.code]
+            await ehr.questions.answer(await ehr.questions.check(each.question, answer), answer, "Olga Lind")
+
+        wanted = [CASES[number % len(CASES)][2] for number in range(admissions)]
+        assert [step_at_the_node(town, number) for number in range(admissions)] == wanted
+        assert ((await ehr.worklist.show_tasks()).total, ehr.questions.open_count) == (0, 0)
+        await start_with_the_settings(town, tmp_path)
+        assert [step_at_the_node(town, number) for number in range(admissions)] == wanted

@@ -18,6 +18,7 @@ from node.hospital.ehr.identity import discovery, matched_charts
 from node.hospital.ehr.statements.model import SharingChoice, Source
 from node.hospital.ehr.statements.service import Subject
 from node.hospital.people.partial_refusals import _PARTIAL_REFUSALS, PartialRefusal
+from node.hospital.people.protections import ProtectionFlag
 from node.hospital.records.release.read_messages import KEY_ANSWER, RecordKeyRequest, ReleasedKey
 from node.hospital.records.store.derivation_table import iter_chart_versions
 from node.ledger.contracts.record_state import require_record
@@ -31,6 +32,7 @@ from tests.support.two_ehrs import ALLERGY, DIAGNOSIS, ELI, HIV, WORKLIST, Site,
 pytestmark = pytest.mark.slow
 
 GAP = "record.in_doubt"
+PROTECTING = {"ARV-3 LOC": "protected"}
 
 
 @pytest.fixture(autouse=True)
@@ -79,6 +81,10 @@ async def state(site, said, mrn="101"):
 async def tasks_of(site, chart=None):
     found = await site.node.ehr.worklist.show_tasks(chart)
     return [(each.kind, each.form, each.step) for each in found.tasks if each.step]
+
+
+async def codes_asked(site):
+    return sorted(each["code"] for each in await site.questions())
 
 
 @dataclass
@@ -139,9 +145,9 @@ SIGNALS = {
     "flags": {
         "PD1-12 Y": (pd1("Y"), "-- AR AR AR --", pd1("N")),
         "ARV OO": ("ARV|1|A|OO", "-- AR AR AR --", "ARV|1|U|OI"),
-        "PD1-12 U": (pd1("U"), "-- AR AR AR --", pd1("No")),
-        "PV2-22": (pv2("Y"), "-- AR AR AR --", pv2("N")),
-        "ARV LOC": ("ARV|1|A|LOC", "-- AR AR AR --", "ARV|1|D|LOC"),
+        "PD1-12 U": (pd1("U"), "A- AR AR AR AR", pd1("No")),
+        "PV2-22": (pv2("Y"), "A- AR AR AR AR", pv2("N")),
+        "ARV LOC": ("ARV|1|A|LOC", "A- AR AR AR AR", "ARV|1|D|LOC"),
         "PD1-12 No": (pd1("No"), OPEN, None),
         "ARV NO": ("ARV|1|A|NO", OPEN, None),
     },
@@ -150,6 +156,7 @@ SIGNALS = {
         "a refused exchange": (con("HX^Health information exchange^L", "R"), "-- AR AR AR AR", con("HX", "A")),
         "a signed dissent": (con("DS^Dissent from shared care record^L", "A"), "-- AR AR AR AR", con("DS", "A")),
         "a refused F17": (con("F17", "R"), "A- AR AR AR AR", con("F17", "A")),
+        "a refused HIV test disclosure": (con("HD^HIV test disclosure^L", "R"), "A- AR AR AR AR", con("HD", "A")),
         "a refused transfusion": (con("BLD^Blood transfusion^L", "R"), OPEN, None),
         "no text reminders": (con("TX^Text reminders opt-out^L", "A"), OPEN, None),
     },
@@ -201,7 +208,7 @@ async def test_a_vaccination_ends_no_protection_and_the_registration_ends_the_va
 
     await state(north, pd1("N"))
     await vaccinate(north, pd1("Y"))
-    assert await tasks_of(north) == [("flag", "VXU PD1-12 Y", "protected")]
+    assert (await readers.row(), await codes_asked(north)) == ("A- AR AR AR AR", ["VXU PD1-12 Y"])
 
     await state(north, pd1("N"))
     assert await readers.row() == OPEN
@@ -254,24 +261,26 @@ async def test_a_cause_holds_and_ends_after_she_has_changed_hospital(north, sout
     assert (await treatment.row(), await tasks_of(north)) == ("R", [])
 
 
-# A patient without a key: what south's treatment gets, whether an emergency finds her, and the desk's task.
+# A patient without a key: what south's treatment gets, whether an emergency finds her, and the question.
 WITHOUT_A_KEY = {
     pd1("Y"): ([], False, None),
     pd1("yes"): ([], False, None),
     "ARV|1|A|ALL": ([], False, None),
     con("001", "R"): ([], False, None),
-    pd1("U"): ([], True, ("flag", "PD1-12 U", "protected")),
-    pv2("Y"): ([], True, ("flag", "PV2-22 Y", "protected")),
-    "ARV|1|A|PSY": ([], True, ("flag", "ARV-3 PSY", "protected")),
-    con("F9^Opt-out^L", "A"): ([GAP], True, ("unknown_choice", "OPT-OUT, F9", "paused")),
-    con("CE^Care Everywhere^L", "R"): (["Allergy"], True, ("refusal", "CARE EVERYWHERE, CE", "in doubt")),
+    pd1("U"): (["Allergy"], True, "PD1-12 U"),
+    pv2("Y"): (["Allergy"], True, "PV2-22 Y"),
+    "ARV|1|A|PSY": (["Allergy"], True, "ARV-3 PSY"),
+    "ARV|1|A|LOC": ([], True, None),
+    con("F9^Opt-out^L", "A"): ([GAP], True, "F9"),
+    con("CE^Care Everywhere^L", "R"): (["Allergy"], True, "CE"),
     con("PX^Plasma exchange^L", "A"): (["Allergy"], True, None),
 }
 
 
 @in_region
 async def test_only_a_stated_opt_out_or_protection_hides_her_from_an_emergency(north, south):
-    start(north)
+    start(north, consent_forms=PROTECTING)
+    asked = {None}
     south.start(discovery_partners=("north",))
     found = {}
     for number, signal in enumerate(WITHOUT_A_KEY, 1):
@@ -282,11 +291,9 @@ async def test_only_a_stated_opt_out_or_protection_hides_her_from_an_emergency(n
         await south.admit(mrn, *person)
         seen = [each.removesuffix(f" {number}") for each in await south.see(mrn)]
         in_emergency = await north.region.find_in_emergency(*person[:2])
-        tasks = (await north.node.ehr.worklist.show_tasks()).tasks
-        task = next(
-            ((each.kind, each.form, each.step) for each in tasks if each.first.number.endswith(f"|{mrn}")), None
-        )
-        found[signal] = (seen, (north.chart(mrn) or "none") in in_emergency, task)
+        (question,) = {*await codes_asked(north)} - asked or {None}
+        asked.add(question)
+        found[signal] = (seen, (north.chart(mrn) or "none") in in_emergency, question)
 
     assert found == WITHOUT_A_KEY
 
@@ -308,6 +315,7 @@ async def break_the_glass(south):
 async def test_an_emergency_on_her_chart_at_south_reads_her_protected_chart_at_north(
     north, south, signal, national, is_read, monkeypatch
 ):
+    start(north, consent_forms=PROTECTING)
     south.start(discovery_partners=("north",))
     north.put_patient("101", "Ada Berg", national=national)
     north.put_fact("101", "Penicillin")
@@ -337,6 +345,7 @@ async def test_an_emergency_on_her_chart_at_south_reads_her_protected_chart_at_n
 async def test_after_an_emergency_a_treatment_learns_what_it_did_before(north, south, before, after, seen, monkeypatch):
     monkeypatch.setattr(discovery, "READER_WAIT_S", PATIENCE_S)
     monkeypatch.setattr(matched_charts, "READER_WAIT_S", PATIENCE_S)
+    start(north, consent_forms=PROTECTING)
     south.start(discovery_partners=("north",))
     north.put_patient("101", "Ada Berg", national="X123")
     north.put_fact("101", "Penicillin")
@@ -360,6 +369,7 @@ async def test_after_an_emergency_a_treatment_learns_what_it_did_before(north, s
 
 @in_region
 async def test_a_match_that_the_desk_has_confirmed_in_an_emergency_ends_with_it(north, south, monkeypatch):
+    start(north, consent_forms=PROTECTING)
     south.start(discovery_partners=("north",))
     north.put_patient("101", "Ada Berg", national="X123")
     north.put_fact("101", "Penicillin")
@@ -412,15 +422,16 @@ async def test_in_doubt_her_allergies_arrive_without_any_private_topic(north, so
 
 
 @in_region
-async def test_one_setting_says_what_forms_and_flags_mean_and_settles_their_tasks(north, south):
+async def test_one_setting_says_what_forms_and_flags_mean_and_ends_their_questions(north, south):
     ada = await admit(north, south)
     await state(north, "\r".join((pv2("Y"), "ARV|1|A|LOC", con("F17", "R"))))
-    tasks = [("refusal", "F17", "in doubt"), ("flag", "PV2-22 Y", "protected"), ("flag", "ARV-3 LOC", "protected")]
-    assert (sorted(await tasks_of(north)), sorted(await tasks_of(north, ada.key))) == (sorted(tasks), sorted(tasks))
+    tasks = [("refusal", "F17", "in doubt"), ("flag", "PV2-22 Y", "in doubt"), ("flag", "ARV-3 LOC", "in doubt")]
+    assert (await tasks_of(north), sorted(await tasks_of(north, ada.key))) == ([], sorted(tasks))
+    assert await codes_asked(north) == ["ARV-3 LOC", "F17", "PV2-22 Y"]
 
     for meaning, policy in (("closed", "closed"), ("protected", "emergency"), ("unrelated", "open")):
         start(north, consent_forms={"F17": "unrelated", "pv2-22": "unrelated", "ARV-3 LOC": meaning})
-        assert (await north.tasks(), north.node.protections.policy_for([f"{north.system}|101"])) == ([], policy)
+        assert (await codes_asked(north), north.node.protections.policy_for([f"{north.system}|101"])) == ([], policy)
 
     assert await south.see("901") == ["Penicillin"]
 
@@ -430,6 +441,7 @@ async def test_the_desk_keeps_a_flag_once_and_can_still_end_it_on_her_card(north
     ada = await admit(north, south)
     await state(north, "ARV|1|A|LOC")
 
+    await north.answer("ARV-3 LOC", "desk")
     await north.decide("flag", "done")
     await state(north, "ARV|1|A|LOC")
     assert (await north.tasks(), "Penicillin" in await south.see("901")) == ([], False)
@@ -445,6 +457,7 @@ async def test_the_desk_makes_a_refused_form_an_opt_out_which_its_resend_leaves_
     await admit(north, south)
     await state(north, con("CE^Care Everywhere^L", "R"))
 
+    await north.answer("CE", "desk")
     await north.decide("refusal", "same")
     await state(north, con("CE^Care Everywhere^L", "R"))
 
@@ -452,7 +465,7 @@ async def test_the_desk_makes_a_refused_form_an_opt_out_which_its_resend_leaves_
 
 
 @in_region
-async def test_stored_tasks_and_flags_move_to_their_step(north, south):
+async def test_stored_tasks_and_flags_become_questions_at_their_step(north, south):
     await admit(north, south)
     mrns = [f"{north.system}|{each}" for each in ("101", "102", "103")]
     forms = {"CON/BLD": ("BLD", "BLOOD TRANSFUSION"), "CON/F17": ("F17", ""), "CON/HIE": ("HIE", "")}
@@ -465,15 +478,16 @@ async def test_stored_tasks_and_flags_move_to_their_step(north, south):
     ]
     _PARTIAL_REFUSALS.open(north.node.data_keys).put(mrns[0], stored)
     north.node.protections.set_flags(mrns[1:2], {"PD1-12": True})
-    north.node.protections.set_flags(mrns[2:], {"ARV LOC": True, "PV2-22": True})
+    north.node.protections.merge([ProtectionFlag(mrns[2], each, 1, True) for each in ("ARV LOC", "PV2-22")])
 
     start(north)
     await north.region.settle()
 
-    assert [each[1:] for each in await tasks_of(north) if each[0] == "refusal"] == [
-        ("F17", "in doubt"),
-        ("HIE", "paused"),
-    ]
+    steps = {each["code"]: [*each["now"]] for each in await north.questions()}
+    assert steps == {"BLD": ["nothing"], "F17": ["in doubt"], "HIE": ["paused"]} | {
+        name: ["protected"] for name in ("ARV-3 LOC", "PV2-22 Y")
+    }
+    assert await tasks_of(north) == []
     assert [north.node.protections.policy_for([each]) for each in mrns[1:]] == ["closed", "emergency"]
 
 

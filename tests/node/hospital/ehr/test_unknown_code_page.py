@@ -130,7 +130,8 @@ async def test_a_parked_message_refuses_but_ends_no_restriction_and_merges_nobod
     assert protections.policy_for([f"{SYSTEM}|902"]) == "closed"
 
     await send_adt(town, "A01", IDA, f"CON|1|HIE^Sharing of records^L{'|' * 9}R", NOTE)
-    assert (is_treated(town), await task_kinds(town)) == (True, ["refusal"])
+    (asked,) = (await town.north.ehr.questions.show()).questions
+    assert (is_treated(town), asked.code, asked.now) == (True, "HIE", {"paused": 1})
 
     await send_adt(town, "A40", "903||Holm^Ida||19800101", "MRG|901", NOTE)
     assert chart_of(town, "903") is None
