@@ -659,10 +659,8 @@ class IdentityReviewWorklist:
 
     def _link_task(self, chart: bytes, link: ChartLink, by: str) -> _Task | None:
         """Return what the desk can decide about a link."""
-        first = self._entry_of(chart)
+        first = self._named_entry_of(chart)
         second = self._entry_of(link.chart)
-        if not first.mrn and (known := self._store.names.by_did(chart)):
-            first = self._store.load(known.number)  # Such as a national identifier.
         if not first.mrn or (link.is_suspected_duplicate and link.chart in self._index.person_of(chart).same):
             return None
         kind = _kind_of(link, is_local=bool(second.mrn))
@@ -724,8 +722,8 @@ class IdentityReviewWorklist:
             confirm = partial(in_thread, self._guardianships.confirm, each, by)
             yield _Task(
                 kind="guardian_ground",
-                first=self._entry_of(each.patient),
-                second=self._entry_of(each.guardian),
+                first=self._named_entry_of(each.patient),
+                second=self._named_entry_of(each.guardian),
                 actions={"done": confirm, "end": partial(self._end_guardianship, each)},
             )
         for patient, end_s in find_ending_guardian_grants(context.ledger, context.member, context.now_s()):
@@ -741,6 +739,12 @@ class IdentityReviewWorklist:
         if mrns := self._store.mrns_of(chart):
             return self._store.load(mrns[0])
         return mpi.MpiEntry(mrn="", chart=chart, has_key=not is_unclaimed_patient(self._context.state, chart))
+
+    def _named_entry_of(self, chart: bytes) -> mpi.MpiEntry:
+        """Without an MRN of the EHR, go by any number with her name, such as a national identifier."""
+        entry = self._entry_of(chart)
+        known = None if entry.mrn else self._store.names.by_did(chart)
+        return self._store.load(known.number) if known else entry
 
     async def _fetch_demographics(self, chart: bytes, silent: set[str]) -> Demographics | None:
         """Ask a chart's hospitals for its patient's name. One that she has chosen since may not know it."""

@@ -6,6 +6,7 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.people import AppointGuardian
 from node.ledger.contracts.people import is_delegate
 from node.ledger.views.activations import activation_payload
+from node.settings.config import EhrSettings
 from tests.support.small_ledger import service
 from tests.support.two_ehrs import in_region
 
@@ -42,6 +43,16 @@ async def test_the_desk_sees_a_ground_or_ends_the_guardianship(north, south, dec
     assert await north.tasks() == []
     north.start()
     assert await north.tasks() == []
+
+
+@in_region
+async def test_the_task_names_both_at_a_hospital_without_a_system_of_mrns(north):
+    await appointed(north, "photo-id")
+    north.start(patient_number_system="", source=EhrSettings())
+
+    (task,) = await north.tasks()
+
+    assert (task["first"]["name"], task["second"]["name"]) == ("Ada Berg", "Tom Berg")
 
 
 @pytest.mark.parametrize(
