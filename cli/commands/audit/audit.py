@@ -75,6 +75,7 @@ from cli.commands.audit.study_disclosures import (
     FurtherExports,
     find_exports_without_entry,
 )
+from cli.commands.audit.totals import count_totals, format_totals
 from cli.layout import (
     format_action_or_status,
     format_refusal,
@@ -423,6 +424,10 @@ def _trail_output(
 # --- Findings for privacy officers and auditors -----------------------------------------------------------------------
 
 
+_PERMITTED = ("read-elsewhere", "read-here", "read-own", "exported")
+"""The findings of ``audit member`` that are only listed."""
+
+
 @audit.command(
     "member",
     example="caretrace audit member --from 1d --node north\ncaretrace audit member south --format csv --node south",
@@ -434,11 +439,13 @@ def _trail_output(
 @scoped_to_member
 @noting_gaps
 def audit_member(session: Session, name: str | None, form: str, **bounds: int | None) -> CommandResult:
-    """Show a member's privacy officer what needs attention.
+    """Show a member's totals of patients, records and reads, and what needs its privacy officer's attention.
 
-    First all open emergencies: those that this member has to review (review-due), and those of its own people and
-    patients that others review (emergency-open). Then, for the period: permits that were not served (not-served),
-    refusals (refused), records that its people read elsewhere (read-elsewhere), records of its patients or in its
+    The totals are those of the period, and without one of all time. Then come all open emergencies: those that this
+    member has to review (review-due), and those of its own people and patients that others review (emergency-open).
+    Also to be looked into, for the period: permits that were not served (not-served), and refusals (refused).
+
+    The rest was permitted: records that its people read elsewhere (read-elsewhere), records of its patients or in its
     custody that others read (read-here), its own records that its people read (read-own), and each patient in a
     study's export (exported). A copy at a member counts as read. The command also counts the emergencies that each
     of its people opened, and those about its patients.
@@ -449,13 +456,16 @@ def audit_member(session: Session, name: str | None, form: str, **bounds: int | 
     found = fetch_whole_trail(session, NETWORK_TRAIL.path(), member=member, **query)
     names = {member, *fetch_member(session, member).predecessors}
     lines = [(parse_trail_entry(each), each) for each in found.entries]
-    for finding in ("not-served", "refused", "read-elsewhere", "read-here", "read-own", "exported"):
+    for finding in ("not-served", "refused", *_PERMITTED):
         entries += [
             {"finding": finding, **each} for line, each in lines if _member_finding(line, names, found.time) == finding
         ]
-    fields = {"member": member, "height": found.height, "time": found.time}
+    totals = count_totals((line for line, _ in lines), names)
+    fields = {"member": member, "height": found.height, "time": found.time, "totals": totals}
     openings = [line for line, _ in lines if _is_opening(line)]
-    return _findings_output(session, fields, entries, openings, form, "nothing needs attention")
+    return _findings_output(
+        session, fields, entries, openings, form, "nothing needs attention", format_totals(member, totals)
+    )
 
 
 def _open_emergencies(session: Session, member: str) -> Iterator[Json]:
@@ -560,7 +570,9 @@ def audit_network(session: Session, form: str, *, is_whole: bool, **bounds: int 
     done = [(action, code, count) for (action, code), count in sorted(counts.items())]
     fields |= {"kinds": [{"action": action, "code": code, "count": count} for action, code, count in done]}
     empty = "no irregularities" if counts else "no activity in this period"
-    return _findings_output(session, fields, entries, openings, form, empty, done)
+    actions = [[format_action_or_status(action), format_refusal(code), count] for action, code, count in done]
+    totals = format_table(["DONE", "OUTCOME", "TIMES"], actions, "")
+    return _findings_output(session, fields, entries, openings, form, empty, totals)
 
 
 def find_irregularity(entry: TrailLine, now: str) -> str | None:
@@ -589,9 +601,9 @@ def _findings_output(
     openings: Iterable[AnnotatedTrailEntry],
     form: str,
     empty: str,
-    done: Iterable[tuple[str, str, int]] = (),
+    totals: str,
 ) -> CommandResult:
-    """Return the findings; the table format shows counts above them. ``done`` counts actions by outcome."""
+    """Return the findings; the table format shows ``totals`` and counts above them."""
     counts = Counter(filter(None, (each["finding"] for each in entries)))
     people = _by_person(openings)
     fields = about | {"counts": counts, "emergencies_opened": msgspec.to_builtins(people), "entries": entries}
@@ -606,19 +618,19 @@ def _findings_output(
         ]
         for each in people
     ]
-    actions = [[format_action_or_status(action), format_refusal(code), count] for action, code, count in done]
     tables = [
-        format_table(["DONE", "OUTCOME", "TIMES"], actions, ""),
+        totals,
         format_table(
             ["FOUND", "TIMES"], [[format_action_or_status(finding), count] for finding, count in counts.items()], ""
         ),
         format_table(["EMERGENCIES OPENED BY", "MEMBER", "TIMES"], rows, ""),
     ]
-    if is_brief() and actions and not entries:
+    if is_brief() and totals and not entries:
         told = CommandResult(told.fields)  # The heading says that nothing was found.
     told = replace(told, text="\n\n".join(filter(None, (*tables, told.text))))
+    irregular = sum(count for finding, count in counts.items() if finding not in _PERMITTED)
     return told.with_heading(
-        f"Found {format_count(counts.total(), 'entry', 'entries') if counts else 'nothing'} to look into."
+        f"Found {format_count(irregular, 'entry', 'entries') if irregular else 'nothing'} to look into."
     )
 
 

@@ -22,6 +22,7 @@ from tests.support.fixtures.erasure_certificate_fixtures import Erased
 from tests.support.operated_nodes import Operated, operated
 from tests.support.provisions import provision
 from tests.support.small_ledger import service
+from tests.support.terminal import on_screen
 
 pytestmark = pytest.mark.slow
 
@@ -86,6 +87,18 @@ def test_the_officer_of_the_readers_hospital_sees_what_its_people_read_elsewhere
     answer = told.ask("audit", "member", "--node", "south")
 
     assert answer["counts"] == {"emergency-open": 1, "not-served": 1, "refused": 1, "read-elsewhere": 4}
+
+
+def test_a_members_audit_begins_with_its_totals_and_only_irregularities_are_to_be_looked_into(told: Operated) -> None:
+    north, south, later = (
+        {name: count for name, count in told.ask("audit", "member", *more)["totals"].items() if count}
+        for more in (("--node", "north"), ("--node", "south"), ("--node", "north", "--from", "2099-01-01"))
+    )
+    screen = on_screen(told, "audit member --node north")
+
+    assert north == {"patients_registered": 2, "records_added": 1, "reads_of_its_records": 4}
+    assert (south, later) == ({"reads_elsewhere": 4, "emergencies": 1}, {})
+    assert " ".join(screen.split()).startswith("Found 3 entries to look into. AT NORTH TOTAL patients registered 2")
 
 
 def test_what_waits_is_shown_however_old_it_is(told: Operated) -> None:
