@@ -126,7 +126,7 @@ class ProductTableReader:
         self.columns |= columns
         first = dict[str, tuple[str, Product]]()
         disputed = set[str]()
-        for line, values in rows:
+        for count, (line, values) in enumerate(rows, 1):
             where = ", ".join(filter(None, (name, part.sheet, line)))
             try:
                 if isinstance(values, InvalidAuditEventError):
@@ -140,7 +140,7 @@ class ProductTableReader:
                 self.products[product.gtin] = product
             except InvalidAuditEventError as error:
                 self.refusals.append(RejectedRow(where, error.element, error.value, error.reason))
-            if len(self.products) + len(self.refusals) > PRODUCTS_MAX:
+            if max(count, len(self.products) + len(self.refusals)) > PRODUCTS_MAX:
                 raise UnreadableInputError(f"it has more than {PRODUCTS_MAX} rows", "split the file")
         for gtin in disputed:
             del self.products[gtin]

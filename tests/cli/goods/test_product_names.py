@@ -8,6 +8,7 @@ from openpyxl import Workbook
 
 from caretrace.answers.product import Product
 from caretrace.client.errors import CareTraceError
+from cli.commands.product import catalog
 from cli.commands.product.catalog import ProductTableReader
 from tests.support.operated_nodes import Operated, operated
 from tests.support.product_ledger import GTIN
@@ -125,3 +126,11 @@ def test_a_second_import_corrects_the_first(network: Operated, tmp_path: Path) -
     network.refusal("product", "import", str(second), "--replace", "--node", "north", exit_code=2)
     assert stored() == [("Drops", "5 mg")]
     assert network.ask("product", "import", str(second), "--node", "north", exit_code=1)["refused"] == 1
+
+
+def test_repeated_rows_count_against_the_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(catalog, "PRODUCTS_MAX", 3)
+    (tmp_path / "products.csv").write_text("gtin,name\n" + f"{GTIN},Drops\n" * 4)
+
+    with pytest.raises(CareTraceError, match="more than 3 rows"):
+        read(tmp_path / "products.csv")
