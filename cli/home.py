@@ -285,6 +285,14 @@ def save_settings(home: Home, values: Mapping[str, object]) -> None:
             write_private(home.config_file, after.encode(), replace=True)
 
 
+_HOW_TO_CHANGE = {
+    "--second-place": "or change it: caretrace setup backup",
+    "--backup-folder": "or change it: caretrace setup backup",
+    "--no-passphrase": "because its keys have a passphrase",
+    "--token": "or move the keys: caretrace members rekey --token",
+}
+
+
 def require_same_home(home: Home, options: Mapping[str, object]) -> None:
     """Refuse options that contradict an existing home. They are given by name, and None is an omitted one.
 
@@ -293,6 +301,7 @@ def require_same_home(home: Home, options: Mapping[str, object]) -> None:
     """
     card = load_card(home.card_file)
     config = load_config(home, os.environ)
+    keys = load_key_file(home.key_file)
     host, port = parse_multiaddr(card.addresses[0])
     stored = {
         "--name": card.name,
@@ -301,11 +310,18 @@ def require_same_home(home: Home, options: Mapping[str, object]) -> None:
         "--role": card.roles[0],
         "--http": config.http_tcp,
         "--retain-years": config.retain_years,
+        "--second-place": config.second_place,
+        "--backup-folder": home.resolve(config.backup_folder).resolve() if config.backup_folder else None,
+        "--no-passphrase": not keys.is_sealed or None,
+        "--token": bool(keys.token_keys) or None,
     }
     for option, value in options.items():
-        if value is not None and str(value).lower() != str(stored[option]).lower():
-            hint = f"omit {option}, or give that value. Another hospital needs another --home"
-            raise usage_error(f"{home.path} was created with {option} {stored[option]}", hint)
+        present = stored[option]
+        is_same = value == present if isinstance(value, Path) else str(value).lower() == str(present).lower()
+        if value is not None and not is_same:
+            made = f"without {option}" if present is None else f"with {option} {present}"
+            hint = _HOW_TO_CHANGE.get(option, "or give that value. Another hospital needs another --home")
+            raise usage_error(f"{home.path} was created {made}", f"omit {option}, {hint}")
 
 
 def require_member_name(name: str) -> None:

@@ -110,13 +110,15 @@ def init_node_home(
     cold = rejoin or organisation_key or Path(f"{name}-organisation.key")
     fields = {"name": name, "home": str(place.path), "card": str(place.card_file), "organisation_key": str(cold)}
     if if_needed and exists(place.config_file):
-        require_same_home(place, _given_home_options())
+        flags = {"--no-passphrase": no_passphrase or None, "--token": bool(token) or None}
+        require_same_home(place, _given_home_options() | flags)
         if (
             is_key_at_hand(cold)
             and load_organisation_key(cold).did != load_card(place.card_file).member().organisation_key
         ):
             raise usage_error(f"{cold} is not the organisation key of {name}'s home", "--organisation-key FILE")
-        found = CommandResult(fields | {"retain_years": retain_years, "created": False}, format_fields(fields.items()))
+        unchanged = {"retain_years": retain_years, "created": False, "changed": False}
+        found = CommandResult(fields | unchanged, format_fields(fields.items()))
         return found.with_sentence(f"{name} has its home in {place.path} already.")
     cold_source = CliPassphraseSource(organisation_passphrase_file) if organisation_passphrase_file else passphrases
     wanted = NewHomeSettings(
@@ -146,7 +148,8 @@ def init_node_home(
         warning += f"\n\nNote: {_NOT_APART}"
     if retain_years is None:
         warning += f"\n\nNote: {RETENTION_UNSET}. Before the first record, {SET_RETENTION}."
-    made = CommandResult(fields | {"retain_years": retain_years, "created": True}, format_fields(fields.items()))
+    created = {"retain_years": retain_years, "created": True, "changed": True}
+    made = CommandResult(fields | created, format_fields(fields.items()))
     made = made.with_sentence(f"{name} has a home and keys in {place.path}.", f"its card: {place.card_file}")
     return made.followed_by(f"\n\n{warning}")
 

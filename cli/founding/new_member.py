@@ -14,13 +14,13 @@ import click
 from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.locator import default_node_home
 from caretrace.client.session import Session
-from caretrace.client.wallet import load_organisation_key
+from caretrace.client.wallet import Key, load_organisation_key
 from caretrace.keys.hardware_token import TokenUri, is_token_uri
 from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.paths import exists
 from caretrace.protocol.signatures import SigningKey
-from cli.command import TerminalFeedback
+from cli.command import CommandResult, TerminalFeedback
 from cli.home import (
     ABOUT_RETENTION,
     USUAL_PORT,
@@ -33,6 +33,7 @@ from cli.home import (
     refuse_root_in_others_home,
     require_member_name,
     require_same_home,
+    running_pid,
     save_settings,
     token_option,
 )
@@ -46,6 +47,7 @@ from cli.systemd import SystemdService
 from node.settings.config import Config, format_multiaddr, is_multiaddr
 from node.settings.home import Home, load_config
 from node.settings.membership import MemberCard, load_card
+lazy from node.hospital.backup.encryption import load_backup_key
 
 _READY_S = 180.0
 _POLL_S = 0.25
@@ -116,13 +118,25 @@ class NewHospitalOptions:
 
 
 def new_hospital_options(function: Function) -> Function:
-    """Add the options that describe a hospital to a command, which gets them as ``options``."""
+    """Add the options that describe a hospital to a command, which gets them as ``options``.
 
-    def with_home_options(**values: Any) -> Any:
+    Its result gets the field ``changed``. The command sets that only for what does not show in the home.
+    """
+
+    def with_home_options(**values: Any) -> CommandResult:
         options = NewHospitalOptions(**{each.name: values.pop(each.name) for each in fields(NewHospitalOptions)})
-        return function(options=options, **values)
+        home = place_for_home(options.home)
+        before = _state_of(home)
+        result: CommandResult = function(options=options, **values)
+        return result.with_fields(changed=bool(result.fields.get("changed")) or _state_of(home) != before)
 
     return with_options(update_wrapper(with_home_options, function), *_OPTIONS)
+
+
+def _state_of(home: Home) -> tuple[object, ...]:
+    """Return what ``found`` and ``join`` can change in a home, and the process of its node."""
+    files = (home.config_file, home.genesis_file, home.invite_file)
+    return running_pid(home), *(file.read_bytes() for file in files if exists(file))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -226,11 +240,9 @@ def prepare_member_home(options: NewHospitalOptions, *, signs: bool) -> JoiningM
     card = load_card(home.card_file)
     node_keys = load_key_file(home.key_file)
     described = {"--name": options.name, "--host": options.host, "--port": options.port, "--role": options.role}
-    require_same_home(home, described)
-    if options.token and not node_keys.token_keys:
-        raise usage_error(f"{home.path} was created without --token", "omit it; members rekey --token moves the keys")
+    require_same_home(home, described | {"--token": bool(options.token) or None})
     if has_joined:
-        require_same_home(home, {"--retain-years": options.retain_years})
+        _require_same_choices(home, config, card, options)
     elif options.retain_years is not None:
         save_settings(home, {"retain_years": options.retain_years})
     if node_keys.is_sealed and not exists(passphrase_file) and not has_joined:
@@ -257,6 +269,38 @@ def prepare_member_home(options: NewHospitalOptions, *, signs: bool) -> JoiningM
         node_seed=node_seed,
         organisation_seed=_open(key_file, card, options, created) if signs and not options.offline else None,
     )
+
+
+def _require_same_choices(home: Home, config: Config, card: MemberCard, options: NewHospitalOptions) -> None:
+    """Refuse the options that a repeated command would not carry out. Keys that are offline cannot be compared."""
+    folder = options.backup_folder
+    is_none_as_stored = folder == "none" and not config.backup_folder
+    chosen = {
+        "--retain-years": options.retain_years,
+        "--no-passphrase": options.no_passphrase or None,
+        "--second-place": options.second_place,
+        "--backup-folder": Path(folder).expanduser().resolve() if folder and not is_none_as_stored else None,
+    }
+    require_same_home(home, chosen)
+    if options.organisation_key and is_key_at_hand(options.organisation_key):
+        _load_own_organisation_key(options.organisation_key, card)
+    if options.backup_key and exists(file := Path(options.backup_key).expanduser()):
+        given = options.backup_passphrase_file
+        passphrases = CliPassphraseSource(Path(given) if given else None, "--backup-passphrase-file")
+        if str(load_backup_key(file, lambda: passphrases.of(file.name))[0].to_public()) not in config.backup_to:
+            detail = f"{home.path} was created with another --backup-key than {file}"
+            raise usage_error(detail, "omit --backup-key, or add it: caretrace setup backup")
+    if options.share_for_treatment is False and shares_for_treatment(config):
+        hint = "omit --share-for-treatment. To stop sharing: docs/operating/found-and-join.md, Share for treatment"
+        raise usage_error(f"{card.name} shares for treatment, and this command does not stop that", hint)
+    if options.share_for_treatment and not (config.expect_sharing or shares_for_treatment(config)):
+        hint = "omit --share-for-treatment, or begin to share: caretrace members share-for-treatment"
+        raise usage_error(f"{card.name} has chosen not to share for treatment", hint)
+
+
+def shares_for_treatment(config: Config) -> bool:
+    """Tell whether these are the settings of a hospital that shares."""
+    return config.register_without_key and bool(config.discovery_partners)
 
 
 def _create(home: Home, options: NewHospitalOptions, passphrase_file: Path) -> NewHomeSettings:
@@ -313,13 +357,18 @@ def _store_passphrase(file: Path, passphrase: bytes) -> None:
     write_private(file, passphrase + b"\n", replace=False)
 
 
+def _load_own_organisation_key(key_file: Path, card: MemberCard) -> Key:
+    key = load_organisation_key(key_file)
+    if key.did != card.member().organisation_key:
+        raise usage_error(f"{key_file} is not the organisation key of {card.name}'s home", "--organisation-key FILE")
+    return key
+
+
 def _open(key_file: Path, card: MemberCard, options: NewHospitalOptions, created: NewHomeSettings | None) -> SigningKey:
     if not is_key_at_hand(key_file):
         hint = "name it with --organisation-key FILE, or sign on another machine with --offline"
         raise CareTraceError("keyfile.not_found", f"there is no {key_file}", hint=hint)
-    key = load_organisation_key(key_file)
-    if key.did != card.member().organisation_key:
-        raise usage_error(f"{key_file} is not the organisation key of {card.name}'s home", "--organisation-key FILE")
+    key = _load_own_organisation_key(key_file, card)
     if created:
         return CliPassphraseSource(known=created.organisation_passphrase).open_organisation_key(key)
     return CliPassphraseSource(options.organisation_passphrase_file, _ORGANISATION_OPTION).open_organisation_key(key)
