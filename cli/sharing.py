@@ -6,7 +6,7 @@ others for the chart of each patient whom it admits.
 
 import os
 import shlex
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from caretrace.answers.members import Proposal
 from caretrace.client.errors import CareTraceError, Exit
@@ -18,9 +18,11 @@ from cli.preflight import find_environment_risks, find_stop_risks
 from cli.running import require_startable
 from cli.service import BackgroundProcess, home_and_service, node_arguments
 from cli.session import find_running_settings
+from cli.summary import format_list
 from cli.voting import fetch_proposals, find_standing_proposal
 from node.settings.config import parse_config
 from node.settings.home import Home, load_config
+lazy from node.hospital.ehr.identity.partners import ALL_TREATING
 
 ABOUT_SHARING = (
     "If hospitals share for treatment, clinicians read an admitted patient's records at the other hospitals without a "
@@ -36,11 +38,18 @@ def format_sharing_command(key: object) -> str:
     return f"caretrace members share-for-treatment --key {shlex.quote(str(key))}"
 
 
+def format_partners(partners: Sequence[str]) -> str:
+    """Say whom a setting of ``discovery_partners`` asks."""
+    return "all members that treat patients" if ALL_TREATING in partners else format_list(partners) or "nobody"
+
+
 def save_sharing_settings(home: Home, hospitals: Iterable[str]) -> None:
     """Write the settings with which a hospital shares with the others of these. Its present partners stay."""
     config = load_config(home, os.environ)
     added = sorted({*hospitals} - {config.name, *config.discovery_partners})
     partners = (*config.discovery_partners, *added)
+    if ALL_TREATING in partners:
+        partners = (ALL_TREATING,)
     save_settings(home, {"register_without_key": True, "discovery_partners": partners})
     if not config.expect_sharing:
         save_settings(home, {"expect_sharing": True})

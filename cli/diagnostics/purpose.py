@@ -19,8 +19,13 @@ from caretrace.operations.operation import NoQuestion
 from caretrace.operations.source import SOURCE
 from cli.account_changes import describe_coming_loss
 from cli.session import home_of_node, load_config_in_force
-from cli.sharing import describe_sharing_vote, fetch_sharing_proposal, format_sharing_command, is_accepted
-from cli.summary import format_list
+from cli.sharing import (
+    describe_sharing_vote,
+    fetch_sharing_proposal,
+    format_partners,
+    format_sharing_command,
+    is_accepted,
+)
 from node.hospital.access_log.entries import Sources
 from node.hospital.access_log.ingest import SOURCES
 from node.hospital.access_log.source_checks import check_log_source_states
@@ -99,7 +104,7 @@ def check_sharing(config: Config, proposal: Proposal | None) -> list[DiagnosticF
         return [DiagnosticFinding("sharing", "doubtful", "; ".join(missing), advice)]
     if obstacles := [DiagnosticFinding("sharing", "doubtful", *each) for each in _find_feed_obstacles(config)]:
         return obstacles
-    found = f"other hospitals can read a patient whom they admit, and this one asks {format_list(partners)}"
+    found = f"other hospitals can read a patient whom they admit, and this one asks {format_partners(partners)}"
     return [DiagnosticFinding("sharing", "good", found)]
 
 

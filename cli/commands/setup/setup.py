@@ -85,7 +85,7 @@ _USUAL = ("address", "login", "ehr")
 _MRN_SYSTEM = ("--number-system", "SYSTEM", "The FHIR identifier system of your MRNs.")
 _SHARING = (
     ("--without-key", "yes|no", "Whether the node registers patients who have no key."),
-    ("--partners", "NAMES", "The hospitals to ask for the chart of each admitted patient."),
+    ("--partners", "NAMES", "The hospitals to ask for the chart of each admitted patient; * is all that treat."),
     ("--national-system", "URI", "The system of the national patient identifier."),
     ("--follow-up-days", "N", "For how many days after a visit all your clinicians may still read.  [as stored, or 0]"),
 )

@@ -6,6 +6,7 @@ from caretrace.keys.keyfile import create_key_file
 from cli import voting
 from cli.commands import doctor
 from node.hospital.backup.sets import write_backup_status
+from node.hospital.ehr.identity.partners import check_partners, partners_of
 from node.ledger.contracts.treatment import TREATMENT_GROUND
 from node.settings.home import Home, load_config
 from tests.support.fixtures.members_commands_fixtures import card_file
@@ -53,6 +54,37 @@ def test_a_member_that_treats_nobody_never_learns_who_was_admitted(network):
 
     assert members(network, "north", "share-for-treatment")["partners"] == ["east", "south"]
     assert members(network, "west", "share-for-treatment", exit_code=2)["error"]["code"] == "usage"
+
+
+def test_a_hospital_chooses_all_that_treat_once_and_a_plain_repeat_keeps_that(network):
+    members(network, "north", "share-for-treatment")
+
+    done = [members(network, "north", "share-for-treatment", *more) for more in (["--all-treating"], [])]
+
+    assert [(each["all_treating"], each["partners"]) for each in done] == [(True, ["east", "south", "west"])] * 2
+    assert load_config(Home(network.folder / "north"), {}).discovery_partners == ("*",)
+
+
+@pytest.mark.parametrize("setting", [("*",), ("east", "south", "west")])
+def test_partners_follow_the_members_votes_and_only_all_that_treat_includes_a_later_member(network, setting):
+    def decide(*change):
+        for name in ("north", "east", "south"):
+            members(network, name, "propose", *change)
+
+    def partners():
+        return partners_of(network.chain.kept.state, "north", setting)
+
+    for name in ("harbour", "maker"):
+        decide("admit", card_file(network.folder, name), "--if-needed")
+    assert partners() == {"east", "south", "west"}
+
+    decide("treating", "harbour", "--if-needed")
+    removal = members(network, "north", "propose", "remove", "west", "--allow-fewer-than-four")["proposal"]
+    for name in ("east", "south"):
+        members(network, name, "vote", removal)
+
+    assert partners() == {"east", "south", *["harbour"] * ("*" in setting)}
+    assert [*check_partners(network.chain.kept.state, "north", setting)] == []
 
 
 def test_neither_another_hospitals_key_nor_an_unsent_vote_changes_a_setting(network):
