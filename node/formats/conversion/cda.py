@@ -12,8 +12,9 @@ signed. A *passage* is a piece of the narrative, such as a table's row. This mod
 * Allergies and medicines form *lists*. A list is complete only in a dated summary, and only if its sections have no
   gap, because a complete list marks all earlier entries that it lacks. If there is a discharge list of medicines, only
   that one can be complete. A medicine on an admission list is never active.
-* What is not converted is a *gap*. A section that only says "none" has no gap. But an allergy section must say that no
-  allergy is known, because "no information" must not pass for that.
+* The parts of an entry that its fact lacks stay with it as text (``cda_parts``).
+* What else is not converted is a *gap*. A section that only says "none" has no gap. But an allergy section must say
+  that no allergy is known, because "no information" must not pass for that.
 
 Family history is not converted, so a relative's disease never becomes the patient's. A document about several patients
 gives only a gap.
@@ -28,9 +29,11 @@ from dataclasses import dataclass, field
 from xml.etree.ElementTree import Element
 
 from node.formats.analysis.classification import category_of_code, coded_categories, names_imaging_study
+from node.formats.conversion.also_sent import keep_unread
 from node.formats.conversion.cda_contradictions import (
     PASSAGE_CHARACTERS_MAX,
     PlaceholderDoses,
+    as_single_dose,
     check_medicine,
     check_negation,
     check_status,
@@ -38,7 +41,9 @@ from node.formats.conversion.cda_contradictions import (
     complete_status,
     mark_continued,
 )
-from node.formats.conversion.cda_entries import CdaEntryMapper, MappedStatement
+from node.formats.conversion.cda_devices import CdaDeviceMapper, MappedDevice
+from node.formats.conversion.cda_entries import CdaEntryMapper, FactSource, MappedStatement, find_coded_details
+from node.formats.conversion.cda_parts import CdaPartReader, find_unreadable_times
 from node.formats.conversion.cda_passages import Passage, PassageMatching, find_element_topics, split_narrative
 from node.formats.conversion.cda_values import (
     CdaValueReader,
@@ -57,7 +62,15 @@ from node.formats.conversion.datatypes import (
 )
 from node.formats.conversion.dispositions import map_cda_disposition
 from node.formats.conversion.excerpts import build_excerpt, build_gap_excerpt
-from node.formats.conversion.facts import ANY_TYPE, DERIVED_TYPES, ClinicalFact, Conversion, Json, StatedList
+from node.formats.conversion.facts import (
+    ANY_TYPE,
+    DERIVED_TYPES,
+    UNREADABLE_DATE,
+    ClinicalFact,
+    Conversion,
+    Json,
+    StatedList,
+)
 from node.formats.conversion.placeholders import is_no_known_allergy, is_placeholder, says_none
 from node.formats.conversion.sensitive_allergies import separate_sensitive_text
 from node.formats.conversion.stays import map_cda_stay, read_cda_visit_number, refer_to_stay
@@ -92,6 +105,7 @@ _SECTION_TEXTS = {
     sections.ASSESSED_STATUS: "results",
     sections.IMMUNIZATIONS: "immunisations",
     sections.PROCEDURES: "procedures",
+    sections.EQUIPMENT: "devices",
     sections.ENCOUNTERS: "stays",
 }
 """The other converted sections, each with the section of a summary that has its facts."""
@@ -140,6 +154,9 @@ class _DocumentMapper:
         sender = f"{read_id(document, f'{custodian}/id')} {document.findtext(f'{custodian}/name', '').strip()}"
         self._found = Conversion(format="ccda", sender=sender, issued_s=self._written.seconds)
         self._entries = CdaEntryMapper(self._values, self._written, self._found)
+        self._devices = CdaDeviceMapper(self._values, self._found)
+        self._stated_devices = set[str]()
+        self._medicine_passages = dict[ClinicalFact, list[Passage]]()
         self._lists = dict[tuple[str, str], _ListSections]()
         self._placeholder_doses = PlaceholderDoses()
 
@@ -172,21 +189,25 @@ class _DocumentMapper:
         self._separate_sensitive_texts()
         self._state_lists()
         self._map_stay()
+        self._keep_unconverted_parts()
+        self._mark_single_doses()
         return self._found
 
     def _map_section(self, section: Element, code: str) -> None:
         found = self._found
         fact_count = len(found.facts)
         gap_count = len(found.gaps)
-        statements = self._entries.map_section(section, code)
         kind = sections.SECTION_BY_CODE.get(code)
+        has_devices = kind in (sections.EQUIPMENT, sections.PROCEDURES)
+        devices = self._devices.map_section(section, is_equipment=kind is sections.EQUIPMENT) if has_devices else []
+        statements = self._entries.map_section(section, code, {each.statement for each in devices})
         passages = [each for text in section.findall("text") for each in split_narrative(self._values, text)]
         text = "\n".join(each.text for each in passages)
         is_empty = all(is_placeholder(" ".join(each.cells)) for each in passages if not each.is_heading)
         is_uncoded = len(found.gaps) > gap_count
-        if is_uncoded and _lists_nothing(section, passages, found.facts[fact_count:]):
+        if is_uncoded and not devices and _lists_nothing(section, passages, found.facts[fact_count:]):
             del found.gaps[gap_count:]
-        if not statements and (section.get("nullFlavor") or is_empty):
+        if not (statements or devices) and (section.get("nullFlavor") or is_empty):
             return
         matching = PassageMatching(passages, {each.element: _names_of(each) for each in statements})
         topics = find_element_topics([*section.findall("text"), *section.findall("entry")]) if kind else frozenset()
@@ -194,6 +215,8 @@ class _DocumentMapper:
             _add_context(statements, matching)
         for each in statements:
             self._complete_facts(each, matching, code)
+        device_facts = self._complete_devices(devices, statements, passages, is_all=kind is sections.EQUIPMENT)
+        found.facts += device_facts if kind is sections.EQUIPMENT else ()
         is_list = kind in (sections.ALLERGIES, sections.MEDICINES)
         if kind and is_list and statements and matching.has_surplus(_NOT_CURRENT):
             found.add_gap("the narrative lists more than the entries", *kind.types)
@@ -214,6 +237,8 @@ class _DocumentMapper:
             narrative.quotes = facts
         elif code == _HOSPITAL_COURSE:
             self._add_narrative("hospital-course", title, ("note", "document"), text).inherits_labels = True
+        # The text about procedures needs no consent for devices.
+        found.facts += device_facts if kind is sections.PROCEDURES else ()
         gaps = {*found.gaps[gap_count:]}
         if kind and is_list:
             listed = self._lists.setdefault((_NARRATIVES[kind], _MEDICINE_LISTS.get(code, "current")), _ListSections())
@@ -225,6 +250,50 @@ class _DocumentMapper:
             notice.is_gap_notice = True
             found.facts.append(notice)
 
+    def _complete_devices(
+        self, devices: list[MappedDevice], statements: list[MappedStatement], passages: list[Passage], *, is_all: bool
+    ) -> list[ClinicalFact]:
+        """Return the devices with their context. With ``is_all``, each row of the narrative should be one."""
+        if not devices:
+            return []
+        procedures = {each.element: (*each.facts,) for each in statements}
+        matching = PassageMatching(passages, {each.statement: [concept_name(each.fact.concept)] for each in devices})
+        if is_all and matching.has_surplus(_NOT_CURRENT):
+            self._found.add_gap("the narrative lists more than the entries", "Device")
+        facts = list[ClinicalFact]()
+        for fact, statement, organizers, converted in devices:
+            fact.quotes = procedures.get(statement, ())
+            if any(each.resource["status"] == "not-done" for each in fact.quotes):
+                self._found.add_gap("a device is negated or cancelled", "Device")
+                continue
+            self._entries.handled.update(converted, organizers)
+            # Many vendors list an implant in both sections.
+            if repr(fact.resource) in self._stated_devices and not organizers:
+                continue
+            passage = matching.own_passage(statement)
+            if passage and not fact.concept and len(passage.name) <= PASSAGE_CHARACTERS_MAX:
+                fact.resource["type"] = {"text": preserve_sensitive_topics(passage.name, passage.element)}
+            fact.topics = find_element_topics([statement]) | matching.topics_of(statement)
+            own = organizers if fact.quotes else [statement, *organizers]
+            self._entries.sources[fact] = FactSource(own, fact.resource)
+            facts.append(fact)
+        self._stated_devices.update(repr(each.resource) for each in facts)
+        return facts
+
+    def _keep_unconverted_parts(self) -> None:
+        parts = CdaPartReader(self._values, self._entries.handled.union(find_coded_details(self._document)))
+        for fact, (statements, resource) in self._entries.sources.items():
+            with self._found.gap_on_failure(fact.type):
+                keep_unread(fact, parts.find_unconverted(statements, resource), self._found, self._written)
+            if any(find_unreadable_times(time) for each in statements[:1] for time in each.findall("effectiveTime")):
+                self._found.add_gap(UNREADABLE_DATE, fact.type)
+
+    def _mark_single_doses(self) -> None:
+        for fact, passages in self._medicine_passages.items():
+            if single := as_single_dose(fact.resource, self._entries.sources[fact].statements[0], passages):
+                fact.former_resource = fact.resource
+                fact.resource = single
+
     def _complete_facts(self, statement: MappedStatement, matching: PassageMatching, section_code: str) -> None:
         """Add what only a statement's passage and section say."""
         passage = matching.own_passage(statement.element)
@@ -234,6 +303,7 @@ class _DocumentMapper:
                 rows = [passage] if passage else matching.named_passages(statement.element, concept_name(fact.concept))
                 fact.resource = mark_continued(fact.resource, rows)
                 self._placeholder_doses.add(fact, rows)
+                self._medicine_passages[fact] = rows
             if len(statement.facts) == 1:
                 _name_bare_code(fact, passage)
                 if passage and len(passage.text) <= PASSAGE_CHARACTERS_MAX:

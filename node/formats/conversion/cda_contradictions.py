@@ -10,10 +10,11 @@ passage says. ``cda`` calls both only if an entry has one fact, and a passage of
 import re
 from collections import defaultdict
 from decimal import Decimal
+from xml.etree.ElementTree import Element
 
 from node.formats.conversion.cda_dosage import has_only_unread_values
 from node.formats.conversion.cda_passages import Passage, name_stem
-from node.formats.conversion.cda_values import preserve_sensitive_topics
+from node.formats.conversion.cda_values import preserve_sensitive_topics, read_attribute
 from node.formats.conversion.datatypes import (
     add_mark,
     build_hl7_concept,
@@ -54,6 +55,8 @@ _BEDTIME = re.compile(r"\b(at bedtime|nightly|qhs)\b")
 _DAYTIME = re.compile(
     r"\b(morning|(after)?noon|evening|breakfast|lunch|dinner|supper|q?(am|pm|ac)|hours?|repeat)\b|[&+]"
 )
+_REPEATED = re.compile(r"\b(times|[2-9] ?x|every|each|monthly|q[0-9dap]\w*|continue\w*|[0-9]-[0-9]-[0-9])\b")
+_SCHEDULING = ("timing", "asNeededBoolean", "asNeededCodeableConcept", "patientInstruction", "maxDosePerPeriod")
 _HOURS = {"h": 1, "d": 24, "wk": 168}
 _ALLERGEN_HEADING = re.compile(r"(allerg(y|en)|substance|agent)( name)?|name", re.IGNORECASE)
 _REACTION_HEADING = re.compile(r"(adverse )?reaction(s|\(s\))?", re.IGNORECASE)
@@ -119,6 +122,24 @@ def complete_status(resource: Json, passage: Passage) -> Json:
     if "active" in written and resource["status"] == "unknown":
         return resource | {"status": "active"}
     return resource
+
+
+def as_single_dose(resource: Json, statement: Element, passages: list[Passage]) -> Json | None:
+    """Return a medicine as one dose, if it was completed at one point in time and no word gives it a schedule.
+
+    Its status stays unknown, so that it stays in sight: some vendors write the start of a lasting medicine so.
+    """
+    dosage = resource.get("dosage", [{}])[0]
+    if "effectiveDateTime" not in resource or resource["status"] != "unknown":
+        return None
+    if read_attribute(statement, "statusCode", "code").lower() != "completed":
+        return None
+    has_schedule = statement.find("effectiveTime/*[@value]") is not None or dosage.keys() & _SCHEDULING
+    texts = (dosage.get("text", ""), *(each.text for each in passages))
+    words = " | ".join(each[:PASSAGE_CHARACTERS_MAX] for each in texts).casefold()
+    if has_schedule or any(each.search(words) for each in (_FREQUENCY, _AS_NEEDED, _BEDTIME, _REPEATED)):
+        return None
+    return resource | {"dosage": [dosage | {"timing": {"repeat": {"count": 1}}}]}
 
 
 def mark_continued(resource: Json, passages: list[Passage]) -> Json:

@@ -16,13 +16,14 @@ such statement does not stop the others. A fact's key is its id, code and start;
   without a status is active, because R4 requires a status.
 * Many vendors call every medicine ``completed``. That counts only if it ended before the document was written. ``cda``
   adds that one on an admission list is never active.
+* ``cda_parts`` names what these mappers leave out, and ``cda_devices`` maps implants.
 
 Example: a document of 5 May has a medicine with the mood ``EVN`` and the status ``completed``. With an end on 1 May it
 becomes a MedicationStatement that is ``completed``. Without an end, its status is ``unknown``.
 """
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from functools import cached_property, partial
 from itertools import islice
 from typing import NamedTuple
@@ -142,15 +143,30 @@ class MappedStatement(NamedTuple):
     facts: list[ClinicalFact]
 
 
+class FactSource(NamedTuple):
+    """The statements whose parts belong to a fact, and its resource before the narrative has corrected that."""
+
+    statements: list[Element]
+    resource: Json
+
+
 class CdaEntryMapper:
-    """Adds the facts and gaps of one document's entries to its conversion."""
+    """Adds the facts and gaps of one document's entries to its conversion.
+
+    Attributes:
+        sources: where each fact comes from.
+        handled: the statements that have become a fact, a coded element of one, or a gap.
+    """
 
     def __init__(self, values: CdaValueReader, written: Hl7Time, found: Conversion) -> None:
         """``written`` is the document's time."""
         self._values = values
         self._written = written
         self._found = found
+        self.sources = dict[ClinicalFact, FactSource]()
+        self.handled = set[Element]()
         self._statements = list[MappedStatement]()
+        self._with_devices: Container[Element] = ()
         self._denies_medicines = False
         self._has_active_concern = False
 
@@ -171,13 +187,14 @@ class CdaEntryMapper:
         }
         return mappers.get(kind)
 
-    def map_section(self, section: Element, code: str) -> list[MappedStatement]:
-        """Map the entries of a section, without those of its subsections.
+    def map_section(self, section: Element, code: str, with_devices: Container[Element]) -> list[MappedStatement]:
+        """Map the entries of a section, without those of its subsections. Some statements have given devices.
 
         Raises:
             ValueError: the document has too many facts.
         """
         self._statements = []
+        self._with_devices = with_devices
         narratives = section.findall("text") if code in sections.MEDICINES.codes else ()
         self._denies_medicines = any(_NO_MEDICINES.search(render_text(each)) for each in narratives)
         kinds = sections.match_section_types([code], section.findtext("title", ""))
@@ -190,12 +207,12 @@ class CdaEntryMapper:
                 for text in filter(render_text, section.findall("text")):
                     self._found.add_gap("a section has only narrative", *types)
                     self._found.facts += copy_narrative_allergies(text) if code in sections.ALLERGIES.codes else []
+        elif code in sections.EQUIPMENT.codes:
+            # Such as the placement of an implant.
+            for entry in section.iterfind("entry/procedure[@moodCode='EVN']"):
+                self._map_entry(entry, self._map_procedure, sections.PROCEDURES)
         elif mapper is None:
             self._found.add_gap("sections of this kind are not converted", *(types if kinds else [ANY_TYPE]))
-            # Such as the placement of an implant.
-            if code in sections.EQUIPMENT.codes:
-                for entry in section.iterfind("entry/procedure[@moodCode='EVN']"):
-                    self._map_entry(entry, self._map_procedure, sections.PROCEDURES)
         else:
             for entry in entries:
                 self._map_entry(entry, mapper, kinds[0])
@@ -208,10 +225,11 @@ class CdaEntryMapper:
             return
         count = len(self._found.facts)
         is_procedure = kind is sections.PROCEDURES and entry.tag == "act"
-        for each in [entry] if is_procedure else _statements_in(entry):
+        for each in [entry] if is_procedure else statements_in(entry):
             before = len(self._found.facts)
+            self.handled.add(each)
             with self._found.gap_on_failure(*kind.types):
-                _require_own_history(each, entry)
+                require_own_history(each, entry)
                 mapper(each, entry)
             self._statements.append(MappedStatement(each, entry, self._found.facts[before:]))
         results = tuple(self._found.facts[count:])
@@ -219,6 +237,11 @@ class CdaEntryMapper:
             with self._found.gap_on_failure("DiagnosticReport"):
                 self._map_report(entry, results)
                 self._statements.append(MappedStatement(entry, entry, self._found.facts[-1:]))
+        # A report has its organizer's parts. Otherwise those of a group belong to each of its facts.
+        if not (results and self._found.facts[-1].results):
+            for source in filter(None, map(self.sources.get, results)):
+                if entry not in source.statements and entry.tag != "encounter":
+                    source.statements.append(entry)
         if len(self._found.facts) > FACTS_MAX:
             raise ValueError(f"it has more than {FACTS_MAX} facts")
 
@@ -233,6 +256,7 @@ class CdaEntryMapper:
             drop_empty(resource), key, ClinicalFactStatus.WITHDRAWN if _status(entry) == "nullified" else stage
         )
         self._found.facts.append(fact)
+        self.sources[fact] = FactSource([entry], fact.resource)
         return fact
 
     def _name(self, entry: Element, path: str, name: str = "text") -> Json:
@@ -312,6 +336,7 @@ class CdaEntryMapper:
                 raise UnconvertibleError("it is unclear what a negated allergy denies")
             allergens = [build_no_known_allergy(category)]
             is_refuted = False
+            self.handled.update(entry.iterfind("participant"))
         # Here the value is no kind of allergy, so it names the allergy itself.
         elif not allergens and value and value not in _ALLERGY_TYPES:
             allergens = self._concepts(entry, "value")
@@ -467,6 +492,8 @@ class CdaEntryMapper:
 
     def _map_procedure(self, entry: Element, _organizer: Element) -> None:
         _require_tag(entry, "procedure", "act", "observation")
+        if entry in self._with_devices and not self._values.read_concept(entry.find("code"), entry.find("text")):
+            return  # The entry only holds its device.
         code = self._name(entry, "code")
         time = read_time(entry)
         if any(not each.get("nullFlavor") and (len(each.attrib) > 1 or each.text) for each in entry.findall("value")):
@@ -488,8 +515,9 @@ class CdaEntryMapper:
         count = len(self._found.facts)
         for act in entry.iterfind("entryRelationship/act"):
             for each in act.iterfind(_RELATED):
+                self.handled.add(each)
                 with self._found.gap_on_failure("Condition"):
-                    _require_own_history(each, act)
+                    require_own_history(each, act)
                     self._map_problem(each, each, "encounter-diagnosis")
         kind = self._values.read_concept(entry.find("code"))
         period = build_period(read_time(entry), read_time(entry, "effectiveTime/high"))
@@ -516,7 +544,8 @@ class CdaEntryMapper:
 
     def _map_observation(self, category: str, entry: Element, organizer: Element) -> None:
         if entry.tag == "procedure" and organizer is not entry:
-            return  # The collection of the specimen.
+            self.handled.discard(entry)  # The collection of the specimen is a part of the report.
+            return
         _require_tag(entry, "observation")
         if is_negated(entry):
             raise UnconvertibleError("an observation is negated")
@@ -553,6 +582,7 @@ class CdaEntryMapper:
         }
         if entry.find("entryRelationship/organizer") is not None:
             self._found.add_gap("a result has nested results", "Observation")
+        self.handled.update(entry.iterfind("entryRelationship/organizer"))
         self._add(entry, code, resource)
 
     @cached_property
@@ -565,7 +595,7 @@ class CdaEntryMapper:
         with self._found.gap_on_failure("Observation"):
             if is_negated(entry):
                 raise UnconvertibleError("an observation is negated")
-            _require_own_history(entry, entry)
+            require_own_history(entry, entry)
             value = self._values.read_value(entry.findall("value")[0])
             found |= value and {"code": self._name(entry, "code")} | value
         return found
@@ -626,6 +656,13 @@ def _name_severity(degree: Json) -> str:
     return str(degree.get("text") or _SEVERITIES.get(concept_key(degree)) or concept_key(degree))
 
 
+def find_coded_details(document: Element) -> Iterator[Element]:
+    """Yield the related observations whose value the mappers turn into a code of FHIR, such as a status."""
+    known = {*_CLINICAL_STATUSES, *_SEVERITIES, *_CRITICALITIES, *_STATUS_NOTES}
+    related = document.iterfind(f".//{_RELATED}")
+    return (each for each in related if read_attribute(each, "value", "code") in known and not is_negated(each))
+
+
 def _related_value(entry: Element, meanings: dict[str, str]) -> str:
     """Return the meaning of the first related observation whose value is one of some codes."""
     related = islice(entry.iterfind(_RELATED), _RELATED_MAX)
@@ -633,7 +670,7 @@ def _related_value(entry: Element, meanings: dict[str, str]) -> str:
     return next(filter(None, map(meanings.get, codes)), "")
 
 
-def _statements_in(entry: Element) -> Iterator[Element]:
+def statements_in(entry: Element) -> Iterator[Element]:
     """Yield the statements of a concern or an organizer, or else the entry itself."""
     paths = {"act": "entryRelationship/*", "organizer": "component/*"}
     inner = [each for each in entry.iterfind(paths[entry.tag]) if each.tag in _STATEMENTS] if entry.tag in paths else []
@@ -651,7 +688,12 @@ def _require_tag(entry: Element, *tags: str) -> None:
         raise UnconvertibleError("an entry does not have the structure of its section")
 
 
-def _require_own_history(entry: Element, around: Element) -> None:
+def require_own_history(entry: Element, around: Element) -> None:
+    """Check that a statement says what has happened to the patient, or prescribes a medicine.
+
+    Raises:
+        UnconvertibleError: it does not, by itself or by the concern or organizer ``around`` it.
+    """
     if entry.find("subject") is not None or around.find("subject") is not None:
         raise UnconvertibleError("an entry is about another person")
     if entry.get("moodCode") not in (

@@ -20,8 +20,8 @@ from node.formats.hl7v2.visit_events import VisitEvent
 Json = dict[str, Any]
 
 DERIVED_TYPES = (
-    *("AllergyIntolerance", "Condition", "DiagnosticReport", "DocumentReference", "Encounter", "Immunization"),
-    *("MedicationRequest", "MedicationStatement", "Observation", "Procedure"),
+    *("AllergyIntolerance", "Condition", "Device", "DiagnosticReport", "DocumentReference", "Encounter"),
+    *("Immunization", "MedicationRequest", "MedicationStatement", "Observation", "Procedure"),
 )
 EXCERPT_PREFIX = "excerpt-"
 """Begins the resource id of an excerpt."""
@@ -30,6 +30,7 @@ STAND_IN_PREFIX = "stand-in-"
 DISPUTED = "it contradicts another document or message, and is no correction; its sender must correct one of them"
 LEDGER_REFUSAL = "the ledger has refused a record"
 """Begins the reason of such a gap. Stored: do not reword it."""
+UNREADABLE_DATE = "an entry has a date that cannot be read"
 ENDED_STATUSES = ("stopped", "cancelled", "completed")
 FACTS_MAX = 10_000
 ANY_TYPE = "*"
@@ -109,7 +110,7 @@ class _FactContext:
         topics: the labels and categories that its entry, passage, section or order give it.
         inherits_labels: it may reveal any topic of its original.
         is_excerpt: it is a part of the original's text, and may repeat other facts.
-        quotes: the facts that an excerpt is known to repeat.
+        quotes: the facts that an excerpt is known to repeat, or the procedure that a device reveals.
         is_gap_notice: it is an excerpt that quotes nothing, so each reader of its section's facts may have it.
         is_unlabelled: it stands in for allergies that the sender or a person has labelled, and takes no label.
         stay: it is the stay of its original, as an ``event`` such as an admission or as a mere ``update`` states it.
@@ -121,6 +122,7 @@ class _FactContext:
         is_status_change: it repeats a prescription to stop, hold or release it, and has the date of that event.
         amended_key: it begins with an addendum, and would have this key otherwise.
         former_key: its key in earlier releases, if facts that now have different keys may have shared it.
+        former_resource: its content in earlier releases, if that was another. It still names a fact without a key.
         also_sent: its further texts. They stand apart, because they make it neither another fact nor a dispute.
     """
 
@@ -140,6 +142,7 @@ class _FactContext:
     is_status_change: bool = False
     amended_key: tuple[str, ...] = ()
     former_key: tuple[str, ...] = ()
+    former_resource: Json | None = None
     also_sent: tuple[str, ...] = ()
 
 
@@ -170,7 +173,8 @@ class ClinicalFact(_FactContext):
     @property
     def concept(self) -> Json:
         """The CodeableConcept that it is about; empty for a stay or a document."""
-        return next(filter(None, map(self.resource.get, ("code", "medicationCodeableConcept", "vaccineCode"))), {})
+        names = ("type",) if self.type == "Device" else ("code", "medicationCodeableConcept", "vaccineCode")
+        return next(filter(None, map(self.resource.get, names)), {})
 
     @property
     def is_about_allergy(self) -> bool:

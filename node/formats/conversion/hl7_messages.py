@@ -26,6 +26,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 from node.formats.analysis.classification import coded_categories
 from node.formats.analysis.identity_keys import new_content_hasher
+from node.formats.conversion.also_sent import UnreadText, keep_unread
 from node.formats.conversion.datatypes import (
     build_coding,
     build_hl7_concept,
@@ -50,8 +51,6 @@ from node.formats.conversion.hl7_results import build_attachments, map_results
 from node.formats.conversion.hl7_unconverted import copy_unconverted_segments
 from node.formats.conversion.hl7_unread import (
     ALLERGEN_TYPES,
-    UnreadText,
-    keep_unread,
     read_comments,
     read_order_observations,
     read_unread_fields,

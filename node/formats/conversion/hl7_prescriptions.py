@@ -25,6 +25,7 @@ from copy import deepcopy
 from datetime import datetime
 from functools import partial
 
+from node.formats.conversion.also_sent import UnreadText, keep_unread
 from node.formats.conversion.datatypes import (
     Hl7Time,
     build_extension,
@@ -48,7 +49,7 @@ from node.formats.conversion.facts import (
     OrderHalt,
 )
 from node.formats.conversion.hl7_supply import describe_uncounted_refills, read_course_duration, read_dispense_request
-from node.formats.conversion.hl7_unread import UnreadText, keep_unread, read_order_observations, read_unread_fields
+from node.formats.conversion.hl7_unread import read_order_observations, read_unread_fields
 from node.formats.conversion.hl7_values import (
     Hl7Segment,
     find_segment,

@@ -34,6 +34,7 @@ from caretrace.clinical.interpretations import INTERPRETATION_CODES
 from node.formats.analysis.classification import category_of_code, find_context_topics, names_imaging_study
 from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.conversion.addenda import ORDER_KEY_LENGTH, begins_with_addendum, build_report_key
+from node.formats.conversion.also_sent import UnreadText, keep_unread
 from node.formats.conversion.datatypes import (
     Hl7Time,
     build_extension,
@@ -55,7 +56,7 @@ from node.formats.conversion.facts import (
     LabOrder,
     UnconvertibleError,
 )
-from node.formats.conversion.hl7_unread import UnreadText, keep_unread, read_comments, read_unread_fields
+from node.formats.conversion.hl7_unread import read_comments, read_unread_fields
 from node.formats.conversion.hl7_values import (
     Hl7Segment,
     find_segment,

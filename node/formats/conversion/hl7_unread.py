@@ -1,28 +1,14 @@
-"""Keeps the text of clinical HL7 v2 segments that has no place in FHIR with its fact, as "Also sent".
+"""Finds the text of clinical HL7 v2 segments that has no place in FHIR. ``also_sent`` keeps it with its fact.
 
 docs/rules/conversion.md lists all other fields, each with the reason why it is left out.
-
-Such a text is *unread*: no mapper has read it. ``keep_unread`` drops it if the fact says the same already. Otherwise it
-stays with the fact, unless it would add a label or a category, and so hide the fact from some readers. Then it becomes
-an *excerpt*, a record of its own. A prescription and a letter keep a sensitive text, and take its labels.
 """
 
-import re
-from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from datetime import MAXYEAR
-from typing import Any, NamedTuple
 
 from caretrace.clinical.interpretations import INTERPRETATION_CODES
-from node.formats.analysis.classification import (
-    category_of_code,
-    classify_resource,
-    coded_categories,
-    find_context_topics,
-)
+from node.formats.analysis.classification import category_of_code
+from node.formats.conversion.also_sent import UnreadText
 from node.formats.conversion.datatypes import concept_name
-from node.formats.conversion.excerpts import build_also_sent_excerpt
-from node.formats.conversion.facts import ClinicalFact, Conversion
 from node.formats.conversion.hl7_values import PERSONAL_TYPES, Hl7Segment, find_test_labels
 from node.formats.conversion.settings import ConversionSettings
 
@@ -123,25 +109,11 @@ _FUNDING_CODES = ("64994-7", "30963-3")
 """An OBX that says who pays for a vaccine."""
 _DOSE_NUMBERS = ("30973-2", "59782-3")
 """An OBX that counts the doses of a vaccine series."""
-_BETWEEN_PHRASES = re.compile(r"[;:,] |\n")
 _REASONS = {("OBR", 31), ("PR1", 15), ("RXA", 19), ("RXO", 20)}
 """With a code, these are diagnoses. In words alone, they may be a question or a direction, such as "for pain"."""
 _DIAGNOSIS_SYSTEMS = ("I9", "I10", "ICD")
 _CATEGORIES_OF_VACCINE_FINDINGS = {"30945-0": "condition", "59784-9": "condition", "75505-8": "laboratory"}
 """A contraindication, a past disease, and a proven immunity."""
-
-
-class UnreadText(NamedTuple):
-    """The words of one field, their codes with their systems, and the labels that the hospital has set for them.
-
-    They have a ``category`` if they state a result or a diagnosis of their own.
-    """
-
-    name: str
-    text: str
-    codes: tuple[tuple[str, str], ...] = ()
-    labels: frozenset[str] = frozenset()
-    category: str = ""
 
 
 def read_unread_fields(segments: Iterable[Hl7Segment]) -> Iterator[UnreadText]:
@@ -212,67 +184,3 @@ def _category_of(observation: Hl7Segment) -> str:
         return "condition"
     is_measured = observation.code(2) in ("NM", "SN") or observation.value(6) or observation.value(7)
     return "laboratory" if is_measured and code not in _DOSE_NUMBERS else ""
-
-
-def keep_unread(fact: ClinicalFact, unread: Iterable[UnreadText], found: Conversion) -> None:
-    """Give a fact the texts that it lacks. It must have its topics already.
-
-    A text that would add a label or a category, and so hide the fact from some readers, becomes an excerpt instead.
-    """
-    texts = [item for item in unread if len(item.text) > 1]  # A single character is a code that nobody can read.
-    if not (texts and fact.has_content):
-        return
-    said = {*_phrases_in(fact.resource)}
-    lines = {
-        f"{item.name}: {item.text}": item
-        for item in texts
-        if not said.issuperset(_BETWEEN_PHRASES.split(item.text.casefold()))
-    }
-    sensitive = _find_hiding_lines(fact, lines, found) if _find_topics(lines) else {}
-    kept = list[str]()
-    apart = defaultdict[tuple[tuple[str, ...], bool], dict[str, UnreadText]](dict)
-    for line, item in lines.items():
-        categories = _find_added_categories(fact, item)
-        if categories or line in sensitive:
-            apart[categories, line in sensitive][line] = item
-        else:
-            kept.append(line)
-    fact.also_sent = tuple(kept)
-    for (categories, _), its_lines in apart.items():
-        excerpt = build_also_sent_excerpt(fact, its_lines, categories)
-        excerpt.topics |= _find_topics(its_lines)
-        found.facts.append(excerpt)
-
-
-def _find_added_categories(fact: ClinicalFact, text: UnreadText) -> tuple[str, ...]:
-    """A letter may speak of anything, so no text adds a category to it."""
-    if not text.category or fact.type == "DocumentReference" or text.category in coded_categories(fact.resource):
-        return ()
-    return (text.category,)
-
-
-_CodedLines = Mapping[str, UnreadText]
-
-
-def _find_topics(lines: _CodedLines) -> frozenset[str]:
-    codes = {code for item in lines.values() for code in item.codes if code[1]}
-    return find_context_topics(lines, codes).union(*(item.labels for item in lines.values()))
-
-
-def _find_hiding_lines(fact: ClinicalFact, lines: _CodedLines, found: Conversion) -> _CodedLines:
-    if fact.type in ("MedicationRequest", "DocumentReference"):
-        # Directions never leave their medicine, and a letter has all labels of its message anyway.
-        fact.topics |= _find_topics(lines)
-        return {}
-    own_topics = {*classify_resource(fact.resource, None, MAXYEAR).guessed_labels}
-    if not fact.is_about_allergy:
-        own_topics |= fact.topics | found.topics
-    return {line: item for line, item in lines.items() if _find_topics({line: item}) - own_topics}
-
-
-def _phrases_in(element: Any) -> Iterator[str]:
-    if isinstance(element, str):
-        yield from _BETWEEN_PHRASES.split(element.casefold())
-    elif isinstance(element, (dict, list)):
-        for inner in element.values() if isinstance(element, dict) else element:
-            yield from _phrases_in(inner)

@@ -279,13 +279,19 @@ def assign_fact_ids(conversion: Conversion, scope: str) -> Iterator[tuple[Clinic
     """
     uses = Counter((each.type, each.key) for each in conversion.facts)
     seen = Counter[bytes]()
+    variants = dict[bytes, dict[tuple[str, ...], int]]()
     for fact in conversion.facts:
         name = encode_resource((scope, conversion.sender, fact.type, fact.key))
         if not fact.key or uses[fact.type, fact.key] > 1:
-            name += encode_resource([each.resource for each in (fact, *fact.results)])
+            name += encode_resource([each.former_resource or each.resource for each in (fact, *fact.results)])
             # Two equal measurements or doses are two events. A diagnosis that two sections list is one.
             seen[name] += fact.type not in ("AllergyIntolerance", "Condition")
-            name += b"%d" % seen[name]
+            count = seen[name]
+            if not count and conversion.format == "ccda":
+                # Only what was also sent tells the left arm from the right one.
+                known = variants.setdefault(name, {})
+                count = known.setdefault(fact.also_sent, len(known))
+            name += b"%d" % count
             if fact.key and fact.stage >= ClinicalFactStatus.CORRECTED:
                 conversion.add_gap("a correction fits several entries, so the earlier ones stay", fact.type)
         prefix = EXCERPT_PREFIX if fact.is_excerpt else ""

@@ -28,7 +28,7 @@ from node.hospital.records.derivation.planning.orders import convert_ward_orders
 from node.hospital.records.derivation.planning.other_times import mark_other_times
 from node.hospital.records.derivation.planning.repeated_messages import mark_repeated_results
 from node.hospital.records.derivation.planning.replacements import enter_replacements
-from node.hospital.records.derivation.planning.reread import keep_restricted_names
+from node.hospital.records.derivation.planning.reread import keep_restricted_names, withhold_hidden_devices
 from node.hospital.records.derivation.planning.restating import restate_orders, restate_results
 from node.hospital.records.derivation.planning.statements import enter_conversion
 from node.hospital.records.derivation.planning.superseded import limit_superseded, mark_superseded_allergies
@@ -124,6 +124,7 @@ def _begin_row(row: SourceConversionState, version: bytes, content: bytes) -> No
         row.beside_genetics = set()
     row.version = version
     row.is_message = starts_like_hl7v2(content) if content else None
+    row.names_all_parts = True
     row.gaps = []
     row.copied_gaps = set()
     row.quoted = {}
@@ -134,6 +135,8 @@ def _name_all_facts(
 ) -> list[tuple[Conversion, dict[ClinicalFact, str]]]:
     named = [(each, name_facts(workspace, each, scope)) for each in conversions]
     keep_restricted_names(workspace, named, content, scope)
+    for conversion, names in named:
+        withhold_hidden_devices(workspace, conversion, names)
     return [with_stand_ins(workspace, *each) for each in named]
 
 

@@ -91,6 +91,7 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
         labels_of_facts: the labels that it has only because one of its records got them later.
         retractions: what messages that were not stored have taken back of its facts.
         is_fhir_allergy: it is an ordinary record, whose only derived one is its redacted copy.
+        names_all_parts: it was converted after release 0.15.0 (``derivation.unread_documents``).
     """
 
     version: bytes = b""
@@ -111,6 +112,7 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
     retractions: set[Retraction] = set()
     is_fhir_allergy: bool = False
     is_repeated: bool = False
+    names_all_parts: bool = False
 
     def reopen(self) -> None:
         """Mark it as not done."""

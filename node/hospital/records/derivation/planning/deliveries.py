@@ -18,7 +18,7 @@ from node.hospital.records.derivation.planning.workspace import PlanningWorkspac
 from node.hospital.records.ingest.planner import IngestItem
 from node.hospital.records.store.record_identity import Pairing
 
-_WITH_PATIENT = ("AllergyIntolerance", "Immunization")
+_WITH_PATIENT = ("AllergyIntolerance", "Device", "Immunization")
 
 
 def build_delivery(
@@ -54,7 +54,7 @@ def build_delivery(
     keys = known[unsourced] = known.get(unsourced) or deduplication_keys_of(resource, DERIVED_SYSTEM)
     if fact.listed and fact in workspace.revised:
         # A late document's fact has its mark from the first version on. A repeat must find it all the same.
-        unmarked = deduplication_keys_of(parse_resource(encode_resource(fact.resource)))
+        unmarked = deduplication_keys_of(parse_resource(encode_resource(with_also_sent(fact.resource, fact.also_sent))))
         keys = replace(keys, names=keys.names | {unmarked.content})
     ward_labels = find_ward_labels(workspace, conversion, fact, names[fact], keys).difference(workspace.topics.denied)
     # The original gets these too. Where its own words do not explain one, that must not count as a person's label.

@@ -1,5 +1,6 @@
 """Names an original's facts, and finds the stored ones that they repeat or concern."""
 
+import dataclasses
 from collections.abc import Iterable, Iterator
 
 from node.formats.analysis.identity_keys import DeduplicationKeys, deduplication_keys_of
@@ -11,6 +12,7 @@ from node.hospital.records.derivation.planning.deliveries import build_delivery
 from node.hospital.records.derivation.planning.workspace import PlanningWorkspace
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.request import IngestComponents
+from node.hospital.records.store.derivation_table import ClinicalFactHistory
 from node.ledger.contracts.record_state import load_versions
 
 
@@ -24,10 +26,30 @@ def name_facts(workspace: PlanningWorkspace, conversion: Conversion, scope: str)
         may_repeat = fact.stay or (conversion.format == "ccda" and not fact.is_excerpt)
         if may_repeat and not workspace.chart.named(names[fact]):
             keys = build_delivery(workspace, conversion, fact, names).facts
-            if same := _find_same_stay(workspace, keys) if fact.stay else find_repeated(workspace, keys, sender, taken):
+            same = _find_same_stay(workspace, keys) if fact.stay else find_repeated(workspace, keys, sender, taken)
+            if same := same or _find_repeated_before(workspace, conversion, fact, names, sender, taken):
                 names[fact] = same
                 taken.add(same)
     return {fact: workspace.kept_names.get(name, name) for fact, name in names.items()}
+
+
+def _find_repeated_before(
+    workspace: PlanningWorkspace,
+    conversion: Conversion,
+    fact: ClinicalFact,
+    names: dict[ClinicalFact, str],
+    sender: str,
+    taken: set[str],
+) -> str:
+    """Return the fact that this original has repeated when an earlier release read less of the entry."""
+    stated = workspace.plan.converted.facts
+    if not (stated and (fact.also_sent or fact.former_resource)):
+        return ""
+    before = dataclasses.replace(fact, resource=fact.former_resource or fact.resource, also_sent=())
+    its_names = {result: names[result] for result in fact.results} | {before: names[fact]}
+    keys = build_delivery(workspace, conversion, before, its_names).facts
+    same = (each for each in _with_content(workspace, keys) if each.sender == sender)
+    return next((each.name for each in same if each.name in stated and each.name not in taken), "")
 
 
 def _find_former_names(
@@ -87,13 +109,17 @@ def _find_same_stay(workspace: PlanningWorkspace, keys: DeduplicationKeys) -> st
 
 def find_repeated(workspace: PlanningWorkspace, keys: DeduplicationKeys, sender: str, taken: set[str]) -> str:
     """Return the sender's fact with the same content. Many vendors make new ids for each document."""
+    return next(
+        (each.name for each in _with_content(workspace, keys) if each.sender == sender and each.name not in taken), ""
+    )
+
+
+def _with_content(workspace: PlanningWorkspace, keys: DeduplicationKeys) -> Iterable[ClinicalFactHistory]:
     if not all(map(workspace.chart.named, keys.parts)):
-        return ""
+        return ()
     digest = workspace.chart.digest(keys.content)
     stored = workspace.chart.stored
-    return first_free(
-        workspace, (*stored.records(("content", digest)), *stored.records(("name", digest))), sender, taken
-    )
+    return workspace.histories_of((*stored.records(("content", digest)), *stored.records(("name", digest))))
 
 
 def first_free(workspace: PlanningWorkspace, records: Iterable[str], sender: str, taken: set[str]) -> str:

@@ -7,6 +7,8 @@ are, and the new facts are a gap. The same holds for a new message that repeats 
 
 Example: 0.13.2 has stored "PENICILLIN CODEINE", and the patient has excluded that record. The message says SULFA too.
 The excluded record gets the whole text, and stays excluded.
+
+Likewise, a document gives no new Device for a procedure that the patient has excluded or erased.
 """
 
 from collections import defaultdict
@@ -52,6 +54,21 @@ def keep_restricted_names(
         _withhold(conversion, names, {each for each in conversion.facts if not workspace.chart.named(names[each])})
     for name in (gone & stated).difference(*now.values()):
         workspace.histories[name].statements = [*workspace.earlier_statements[name]]
+
+
+def withhold_hidden_devices(
+    workspace: PlanningWorkspace, conversion: Conversion, names: dict[ClinicalFact, str]
+) -> None:
+    """Leave a gap in place of each new Device that would reveal a hidden procedure."""
+    chart = workspace.chart
+
+    def is_hidden(procedure: ClinicalFact) -> bool:
+        document = chart.document(record) if (record := chart.named(names[procedure])) else None
+        return bool(document and (document.is_excluded or document.has_erased_version))
+
+    new = (each for each in conversion.facts if each.type == "Device" and not chart.named(names[each]))
+    if hidden := {each for each in new if any(map(is_hidden, each.quotes))}:
+        _withhold(conversion, names, hidden)
 
 
 def _names_by_type(message: bytes, workspace: PlanningWorkspace, scope: str) -> defaultdict[str, list[str]]:
