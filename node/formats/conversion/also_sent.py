@@ -11,11 +11,22 @@ from collections.abc import Iterable, Iterator, Mapping
 from datetime import MAXYEAR
 from typing import Any, NamedTuple
 
-from node.formats.analysis.classification import classify_resource, coded_categories, find_context_topics
-from node.formats.conversion.datatypes import Hl7Time
+from node.formats.analysis.classification import (
+    classify_resource,
+    clinical_dates_of,
+    coded_categories,
+    find_context_topics,
+)
+from node.formats.conversion.datatypes import Hl7Time, parse_time
 from node.formats.conversion.excerpts import build_also_sent_excerpt
-from node.formats.conversion.facts import ClinicalFact, Conversion
+from node.formats.conversion.facts import UNREADABLE_DATE, ClinicalFact, Conversion
+from node.formats.conversion.placeholders import is_placeholder
 
+_TIME_AS_SENT = "Time as sent"
+_NO_TIME = re.compile(r"(0000|0001|9999|17..|18..)([0-9]{4}.*)?|0+|\"\"")
+"""What systems write when they know no time."""
+_EVENTS = ("DiagnosticReport", "Encounter", "Immunization", "Observation", "Procedure")
+"""Readers search for these by date."""
 _BETWEEN_PHRASES = re.compile(r"[;:,] |\n")
 
 
@@ -32,6 +43,13 @@ class UnreadText(NamedTuple):
     category: str = ""
 
 
+def name_unreadable_times(values: Iterable[str]) -> Iterator[UnreadText]:
+    """Yield those of some HL7 times that cannot be read. A fact that has no date because of one is also a gap."""
+    for each in values:
+        if not (parse_time(each).value or is_placeholder(each) or _NO_TIME.fullmatch(each)):
+            yield UnreadText(_TIME_AS_SENT, each)
+
+
 def keep_unread(
     fact: ClinicalFact, unread: Iterable[UnreadText], found: Conversion, written: Hl7Time | None = None
 ) -> None:
@@ -43,6 +61,9 @@ def keep_unread(
     texts = [item for item in unread if len(item.text) > 1]  # A single character is a code that nobody can read.
     if not (texts and fact.has_content):
         return
+    has_unreadable_time = fact.type in _EVENTS and any(item.name == _TIME_AS_SENT for item in texts)
+    if has_unreadable_time and clinical_dates_of(fact.resource, MAXYEAR).guess:
+        found.add_gap(UNREADABLE_DATE, fact.type)
     said = {*phrases_in(fact.resource)}
     lines = {f"{item.name}: {item.text}".removeprefix(": "): item for item in texts if not is_said(item.text, said)}
     sensitive = _find_hiding_lines(fact, lines, found) if _find_topics(lines) else {}

@@ -43,7 +43,7 @@ from node.formats.conversion.cda_contradictions import (
 )
 from node.formats.conversion.cda_devices import CdaDeviceMapper, MappedDevice
 from node.formats.conversion.cda_entries import CdaEntryMapper, FactSource, MappedStatement, find_coded_details
-from node.formats.conversion.cda_parts import CdaPartReader, find_unreadable_times
+from node.formats.conversion.cda_parts import CdaPartReader
 from node.formats.conversion.cda_passages import Passage, PassageMatching, find_element_topics, split_narrative
 from node.formats.conversion.cda_values import (
     CdaValueReader,
@@ -65,7 +65,6 @@ from node.formats.conversion.excerpts import build_excerpt, build_gap_excerpt
 from node.formats.conversion.facts import (
     ANY_TYPE,
     DERIVED_TYPES,
-    UNREADABLE_DATE,
     ClinicalFact,
     Conversion,
     Json,
@@ -285,8 +284,6 @@ class _DocumentMapper:
         for fact, (statements, resource) in self._entries.sources.items():
             with self._found.gap_on_failure(fact.type):
                 keep_unread(fact, parts.find_unconverted(statements, resource), self._found, self._written)
-            if any(find_unreadable_times(time) for each in statements[:1] for time in each.findall("effectiveTime")):
-                self._found.add_gap(UNREADABLE_DATE, fact.type)
 
     def _mark_single_doses(self) -> None:
         for fact, passages in self._medicine_passages.items():

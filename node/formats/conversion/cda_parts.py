@@ -18,9 +18,9 @@ from collections.abc import Container, Iterable, Iterator
 from itertools import islice
 from xml.etree.ElementTree import Element
 
-from node.formats.conversion.also_sent import UnreadText, is_said, phrases_in
+from node.formats.conversion.also_sent import UnreadText, is_said, name_unreadable_times, phrases_in
 from node.formats.conversion.cda_values import CdaValueReader, is_negated, read_attribute
-from node.formats.conversion.datatypes import build_coding, concept_name, parse_time
+from node.formats.conversion.datatypes import build_coding, concept_name
 from node.formats.conversion.facts import Json, UnconvertibleError
 from node.formats.conversion.placeholders import is_placeholder
 from node.formats.fhir.elements import walk_objects
@@ -74,8 +74,6 @@ _NAMED_CODES = {"7771000": "Left", "24028007": "Right", "51440002": "Both sides"
 """SNOMED CT's codes for the side of the body, which some senders do not name."""
 _CATEGORIES = {"substanceAdministration": "medication", "procedure": "procedure"}
 _PROBLEM_TEMPLATES = ("2.16.840.1.113883.10.20.22.4.4", "2.16.840.1.113883.10.20.22.4.19")
-_NO_YEARS = ("0000", "0001", "9999", "17", "18")
-"""How the times begin that systems write when they know none."""
 
 
 class CdaPartReader:
@@ -127,7 +125,8 @@ class CdaPartReader:
                 is_read = depth or statement.tag == "substanceAdministration" or is_placeholder(render_text(child))
                 yield UnreadText("Text", "" if is_read else render_text(child))
             elif child.tag == "effectiveTime":
-                yield from (UnreadText("Time as sent", each) for each in find_unreadable_times(child))
+                ends = (child, *(each for each in child if each.tag in ("low", "high", "center")))
+                yield from name_unreadable_times(read_attribute(each, ".", "value") for each in ends)
             elif child.tag not in _NO_PARTS and child is not first_value and not _is_dose(child, depth):
                 yield self._read_element(child)
 
@@ -233,16 +232,6 @@ class CdaPartReader:
         code = concept_name(concept)
         # HL7's own codes are words or letters, such as the flag "H".
         return _NAMED_CODES.get(code) or (code if code.isalpha() else _BARE_CODE)
-
-
-def find_unreadable_times(time: Element) -> list[str]:
-    """Return the values of an ``effectiveTime`` and its ends that are no times."""
-    ends = (time, *time.findall("low"), *time.findall("high"), *time.findall("center"))
-    values = (read_attribute(each, ".", "value") for each in ends if "unit" not in each.attrib)
-    unknown = (
-        each for each in values if not (is_placeholder(each) or (each[:8].isdecimal() and each.startswith(_NO_YEARS)))
-    )
-    return [each for each in unknown if not parse_time(each).value]
 
 
 def _repeats(part: UnreadText, said: set[str], words: set[str]) -> bool:

@@ -34,7 +34,7 @@ from caretrace.clinical.interpretations import INTERPRETATION_CODES
 from node.formats.analysis.classification import category_of_code, find_context_topics, names_imaging_study
 from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.conversion.addenda import ORDER_KEY_LENGTH, begins_with_addendum, build_report_key
-from node.formats.conversion.also_sent import UnreadText, keep_unread
+from node.formats.conversion.also_sent import UnreadText, keep_unread, name_unreadable_times
 from node.formats.conversion.datatypes import (
     Hl7Time,
     build_extension,
@@ -256,7 +256,7 @@ class _OrderMapper:
         """Each result gets the words about its specimen. A report gets them only if it has no result."""
         unread = [*read_unread_fields(segments)]
         if not fact.results:
-            unread += self._unread_of_specimens
+            unread += (*self._unread_of_specimens, *name_unreadable_times([self._order.value(7)]))
         if fact.type == "DiagnosticReport":
             unread += read_comments(segment for segment in segments if segment is not self._order)
             if fact.results:

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from caretrace.clinical.interpretations import INTERPRETATION_CODES
 from node.formats.analysis.classification import category_of_code
-from node.formats.conversion.also_sent import UnreadText
+from node.formats.conversion.also_sent import UnreadText, name_unreadable_times
 from node.formats.conversion.datatypes import concept_name
 from node.formats.conversion.hl7_values import PERSONAL_TYPES, Hl7Segment, find_test_labels
 from node.formats.conversion.settings import ConversionSettings
@@ -88,6 +88,20 @@ _FIELDS = {
     "TXA": {21: "Reason for the change"},
 }
 """The fields that a mapper does not read, or not always, with their names for readers."""
+_TIMES = {
+    "AL1": (6,),
+    "DG1": (5,),
+    "IAM": (11, 13),
+    "OBR": (7,),
+    "OBX": (14,),
+    "ORC": (15,),
+    "PR1": (5,),
+    "PRB": (7, 9, 16),
+    "RXA": (3,),
+    "TQ1": (7, 8),
+    "TXA": (4,),
+}
+"""The fields that date a fact. They are kept only if they cannot be read."""
 _PLAIN_TEXTS = {
     *(("DG1", 4), ("IAM", 8), ("IAM", 12), ("PR1", 4), ("PRB", 17)),
     *(("SPM", 14), ("TQ1", 10), ("TQ1", 11), ("TXA", 21)),
@@ -119,6 +133,7 @@ _CATEGORIES_OF_VACCINE_FINDINGS = {"30945-0": "condition", "59784-9": "condition
 def read_unread_fields(segments: Iterable[Hl7Segment]) -> Iterator[UnreadText]:
     """Yield what the listed fields of some segments say."""
     for segment in segments:
+        yield from name_unreadable_times(map(segment.value, _TIMES.get(segment.name, ())))
         for number, name in _FIELDS.get(segment.name, {}).items():
             for components in segment.repetitions(number):
                 if components[0].upper() not in _CONVERTED_CODES.get((segment.name, number), ()):

@@ -1,4 +1,4 @@
-"""A C-CDA entry names the parts that were not converted, an implant is a Device, and one dose is no current medicine."""
+"""A C-CDA entry names its unconverted parts, an implant is a Device, and one dose is no current medicine."""
 
 from base64 import b64decode
 
@@ -18,7 +18,7 @@ from tests.support.cda_entries import (
     related,
     related_observation,
 )
-from tests.support.clinical_files import ccd, cda_allergy, cda_code, cda_medicine
+from tests.support.clinical_files import ccd, cda_allergy, cda_code, cda_medicine, oru
 from tests.support.summaries import narrative_rows
 
 RESULT = f'<observation moodCode="EVN">{cda_code("Sodium")}<value xsi:type="PQ" value="140"/>{{}}</observation>'
@@ -113,7 +113,8 @@ def test_a_sensitive_part_labels_its_fact_but_leaves_an_allergy_in_sight():
 
     (allergy,), (problem,) = facts_of(found, "AllergyIntolerance"), facts_of(found, "Condition")
     ((text, excerpt),) = also_sent_excerpts(found).items()
-    assert "HIV" not in str((allergy.resource, allergy.also_sent)) and "Left" in str(allergy.also_sent)
+    assert "HIV" not in str((allergy.resource, allergy.also_sent))
+    assert "Left" in str(allergy.also_sent)
     assert (text, "HIV" in excerpt.topics, excerpt.quotes) == ("Found during: HIV treatment", True, (allergy,))
     assert (problem.also_sent, "HIV" in problem.topics) == ((text,), True)
 
@@ -128,7 +129,9 @@ def test_the_reason_for_a_procedure_needs_the_consent_for_diagnoses():
 
 
 def test_two_problems_without_ids_that_differ_only_in_their_side_are_two():
-    entries = [cda_problem("Oedema", each, own_id="") for each in (LEFT_ARM, LEFT_ARM.replace("Left", "Right"), LEFT_ARM)]
+    entries = [
+        cda_problem("Oedema", each, own_id="") for each in (LEFT_ARM, LEFT_ARM.replace("Left", "Right"), LEFT_ARM)
+    ]
 
     assert len({name for _, name in assign_fact_ids(convert(("11450-4", *entries)), "")}) == 2
 
@@ -139,6 +142,13 @@ def test_an_unreadable_date_is_named_and_is_a_gap(time, is_named):
 
     assert found.facts[0].also_sent == (f"Time as sent: {time}",) * is_named
     assert found.gaps == [("Observation", UNREADABLE_DATE)] * is_named
+
+
+def test_so_is_that_of_a_message():
+    (found,) = convert_cda_or_hl7v2(oru(("K", 6.8, "F"), drawn="05.01.2027"))
+
+    assert facts_of(found, "DiagnosticReport")[0].also_sent == ("Time as sent: 05.01.2027",)
+    assert {*found.gaps} == {("DiagnosticReport", UNREADABLE_DATE), ("Observation", UNREADABLE_DATE)}
 
 
 ONCE = '<effectiveTime value="201906041130+0200"/><doseQuantity value="1"/>'
@@ -178,7 +188,11 @@ def test_an_implant_is_a_device_with_its_udi_lot_and_serial_number(section):
     found = convert((section, entry))
 
     (device,) = found.facts
-    assert (found.gaps, find_validation_errors(device.resource), device.also_sent) == ([], [], ("MRI Safety: MR Unsafe",))
+    assert (found.gaps, find_validation_errors(device.resource), device.also_sent) == (
+        [],
+        [],
+        ("MRI Safety: MR Unsafe",),
+    )
     assert device.resource["udiCarrier"] == [{"deviceIdentifier": "04012345000016", "carrierHRF": UDI}]
     assert [device.resource[each] for each in ("lotNumber", "serialNumber", "modelNumber")] == ["A17", "S42", "K-7"]
     assert [each["text"] for each in device.resource["note"]] == ["Date: 2016-04-13", "Site: Upper limb, Left"]

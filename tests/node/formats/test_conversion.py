@@ -206,7 +206,9 @@ def test_what_is_not_clearly_the_patients_history_is_a_gap_and_the_rest_is_conve
     ],
 )
 def test_a_cda_result_keeps_its_value_and_time(written, element, value):
-    assert convert(ccd((RESULTS, observation(written))))[0].get(element) == value
+    gaps = ["Observation"] if "20260231" in written else []
+
+    assert convert(ccd((RESULTS, observation(written))), gaps=gaps)[0].get(element) == value
 
 
 @pytest.mark.parametrize(

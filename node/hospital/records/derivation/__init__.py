@@ -10,5 +10,6 @@ Begin with ``converter``. It carries out the ``plan`` that ``planner`` makes for
 * ``retractor`` applies what a message takes back although it must not be stored.
 * ``upgrade`` goes through the stored records after a change of the release or the settings. ``stored_labels`` finds
   those that lack a label, and ``misread`` the messages of which an earlier release has lost text.
+  ``unread_documents`` finds the documents of which one has left out parts.
   ``overwritten`` brings back the corrections that one has replaced, and ``stored_links`` removes links into the EHR.
 """

@@ -23,6 +23,7 @@ from node.hospital.records.derivation.stored_labels import (
     find_unlabelled,
 )
 from node.hospital.records.derivation.stored_links import find_stored_links, remove_stored_links
+from node.hospital.records.derivation.unread_documents import find_unread_document, leave_gap_if_unread
 from node.hospital.records.ingest.planner import IngestError
 from node.hospital.records.ingest.request import IngestComponents
 from node.ledger.contracts.record_state import load_versions, require_record
@@ -40,6 +41,7 @@ def _find_converted_with_settings(components: IngestComponents, version: bytes) 
 RULES: tuple[UpgradeRule, ...] = (
     find_stored_twins,
     find_misread_message,
+    find_unread_document,
     find_stored_orphans,
     find_reworded_procedure,
     find_labelled_allergies,
@@ -59,7 +61,7 @@ class ReconversionWorker(StoredRecordWorker):
         "originals converted again",
         "how far the stored originals were converted again after an upgrade",
     )
-    revision = 4
+    revision = 5
     corrections_at_once = 8
 
     def __init__(
@@ -100,6 +102,7 @@ class ReconversionWorker(StoredRecordWorker):
         try:
             async with self._components.patient_locks.converting(chart):
                 await in_thread(leave_gap_if_misread, self._components, record)
+                await in_thread(leave_gap_if_unread, self._components, record)
         except IngestError:  # The chart is busy.
             return False
         return True
