@@ -23,7 +23,7 @@ from node.formats.conversion.facts import UNREADABLE_DATE, ClinicalFact, Convers
 from node.formats.conversion.placeholders import is_placeholder
 
 _TIME_AS_SENT = "Time as sent"
-_NO_TIME = re.compile(r"(0000|0001|9999|17..|18..)([0-9]{4}.*)?|0+|\"\"")
+_NO_TIME = re.compile(r'(0000|0001|1753|1800|1840|1841|1858|9999)[0-9.+-]*|0+|""')
 """What systems write when they know no time."""
 _EVENTS = ("DiagnosticReport", "Encounter", "Immunization", "Observation", "Procedure")
 """Readers search for these by date."""

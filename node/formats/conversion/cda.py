@@ -42,7 +42,7 @@ from node.formats.conversion.cda_contradictions import (
     mark_continued,
 )
 from node.formats.conversion.cda_devices import CdaDeviceMapper, MappedDevice
-from node.formats.conversion.cda_entries import CdaEntryMapper, FactSource, MappedStatement, find_coded_details
+from node.formats.conversion.cda_entries import CdaEntryMapper, FactSource, MappedStatement
 from node.formats.conversion.cda_parts import CdaPartReader
 from node.formats.conversion.cda_passages import Passage, PassageMatching, find_element_topics, split_narrative
 from node.formats.conversion.cda_values import (
@@ -280,7 +280,7 @@ class _DocumentMapper:
         return facts
 
     def _keep_unconverted_parts(self) -> None:
-        parts = CdaPartReader(self._values, self._entries.handled.union(find_coded_details(self._document)))
+        parts = CdaPartReader(self._values, self._entries.handled)
         for fact, (statements, resource) in self._entries.sources.items():
             with self._found.gap_on_failure(fact.type):
                 keep_unread(fact, parts.find_unconverted(statements, resource), self._found, self._written)

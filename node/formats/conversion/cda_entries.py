@@ -128,6 +128,8 @@ _MEDICINE_STATUSES = {
 }
 _STATUS_NOTES = {"73425007": "Marked as inactive.", "392521001": "Marked as past.", "421139008": "Marked as on hold."}
 """A status observation ends no medicine, because some vendors mark current ones as inactive too."""
+CODED_DETAILS = [*_CLINICAL_STATUSES.items(), *_SEVERITIES.items(), *_CRITICALITIES.items(), *_STATUS_NOTES.items()]
+"""The values of related observations, each with the words that a fact has if its mapper has converted it."""
 _NO_SCHEDULE = "The coded entry has no schedule. See the original document."
 _PROCEDURE_STATUSES = {"completed": "completed", "active": "in-progress", "aborted": "stopped", "cancelled": "not-done"}
 
@@ -155,7 +157,7 @@ class CdaEntryMapper:
 
     Attributes:
         sources: where each fact comes from.
-        handled: the statements that have become a fact, a coded element of one, or a gap.
+        handled: the statements that have become a fact or a gap.
     """
 
     def __init__(self, values: CdaValueReader, written: Hl7Time, found: Conversion) -> None:
@@ -654,13 +656,6 @@ def _examination_category(code: Json) -> str:
 
 def _name_severity(degree: Json) -> str:
     return str(degree.get("text") or _SEVERITIES.get(concept_key(degree)) or concept_key(degree))
-
-
-def find_coded_details(document: Element) -> Iterator[Element]:
-    """Yield the related observations whose value the mappers turn into a code of FHIR, such as a status."""
-    known = {*_CLINICAL_STATUSES, *_SEVERITIES, *_CRITICALITIES, *_STATUS_NOTES}
-    related = document.iterfind(f".//{_RELATED}")
-    return (each for each in related if read_attribute(each, "value", "code") in known and not is_negated(each))
 
 
 def _related_value(entry: Element, meanings: dict[str, str]) -> str:

@@ -19,6 +19,7 @@ from itertools import islice
 from xml.etree.ElementTree import Element
 
 from node.formats.conversion.also_sent import UnreadText, is_said, name_unreadable_times, phrases_in
+from node.formats.conversion.cda_entries import CODED_DETAILS
 from node.formats.conversion.cda_values import CdaValueReader, is_negated, read_attribute
 from node.formats.conversion.datatypes import build_coding, concept_name
 from node.formats.conversion.facts import Json, UnconvertibleError
@@ -30,6 +31,8 @@ SEE_ORIGINAL = "see the original document"
 _BARE_CODE = f"a code without a name ({SEE_ORIGINAL})"
 _PARTS_MAX = 32
 _CHARACTERS_MAX = 1000
+_ALL_CHARACTERS_MAX = 4 << 20
+"""Attack: thousands of results share an organizer with long parts."""
 _DEPTH_MAX = 6
 _NO_PARTS = frozenset(
     {"templateId", "typeId", "realmCode", "id", "languageCode", "sequenceNumber", "seperatableInd"}
@@ -70,8 +73,15 @@ _ROLES_BY_RELATION = {"RSON": "Reason", "MFST": "Reaction", "CAUS": "Cause of"}
 _STRUCTURE_CODES = ("ASSERTION", "412307009", "416118004")
 """These only say what kind of element it is: an assertion, a drug's vehicle, a dose in a series."""
 _INFORMATION_SOURCE = "48766-0"
-_NAMED_CODES = {"7771000": "Left", "24028007": "Right", "51440002": "Both sides", "272741003": "Laterality"}
-"""SNOMED CT's codes for the side of the body, which some senders do not name."""
+_NAMED_CODES = dict(reversed(CODED_DETAILS)) | {
+    "7771000": "Left",
+    "24028007": "Right",
+    "51440002": "Both sides",
+    "272741003": "Laterality",
+    "C106044": "MRI safety",
+    "C160939": "Status of the device",
+}
+"""Codes that some senders do not name: statuses, the side of the body, and two parts of a UDI organizer."""
 _CATEGORIES = {"substanceAdministration": "medication", "procedure": "procedure"}
 _PROBLEM_TEMPLATES = ("2.16.840.1.113883.10.20.22.4.4", "2.16.840.1.113883.10.20.22.4.19")
 
@@ -84,16 +94,20 @@ class CdaPartReader:
         self._values = values
         self._handled = handled
         self._parts = dict[Element, list[UnreadText]]()
+        self._characters_left = _ALL_CHARACTERS_MAX
 
     def find_unconverted(self, statements: Iterable[Element], resource: Json) -> list[UnreadText]:
         """Return those parts of some statements that a resource lacks.
 
         Raises:
-            UnconvertibleError: they refer to too much narrative.
+            UnconvertibleError: the document's parts have too much text.
         """
         parts = [part for each in statements for part in self._parts_of(each)]
         if not parts:
             return []
+        self._characters_left -= sum(len(each.text) for each in parts)
+        if self._characters_left < 0:
+            raise UnconvertibleError("the parts of the entries have too much text")
         amounts = (_format_amount(each).casefold() for _, each in walk_objects(resource) if "value" in each)
         said = {*phrases_in(resource), *amounts}
         said |= {"as needed", "prn"} if "asNeeded" in str(resource) else set()
@@ -204,23 +218,23 @@ class CdaPartReader:
         return ": ".join(dict.fromkeys(filter(None, (name, value))))
 
     def _read_value(self, value: Element) -> str:
-        if _is_coded(value):
+        if _is_coded(value) and "value" not in value.attrib:
             return self._name(value)
         try:
             found = self._values.read_value(value)
         except UnconvertibleError:
             return SEE_ORIGINAL
-        match next(iter(found.values()), read_attribute(value, ".", "extension")):
-            case bool(answer):
-                return "yes" if answer else "no"
-            case {"value": _} as amount:
-                return _format_amount(amount)
-            case {"text": text}:
-                return str(text)
-            case dict(ends):
-                return (" to " if "low" in ends else " per ").join(map(_format_amount, ends.values()))
-            case text:
-                return str(text)
+        stated: object = next(iter(found.values()), None)
+        match stated:
+            case bool():
+                return "yes" if stated else "no"
+            case dict() if "value" in stated:
+                return _format_amount(stated)
+            case dict() if "valueCodeableConcept" in found:
+                return str(stated.get("text", _BARE_CODE))
+            case dict():
+                return (" to " if "low" in stated else " per ").join(map(_format_amount, stated.values()))
+        return str(stated or read_attribute(value, ".", "extension"))
 
     def _name(self, coded: Element | None) -> str:
         """Return a code's name; empty if there is neither."""
@@ -236,6 +250,9 @@ class CdaPartReader:
 
 def _repeats(part: UnreadText, said: set[str], words: set[str]) -> bool:
     """Tell whether a resource with these phrases and words has a part already."""
+    codes = {code for _, code in part.codes}
+    if any(code in codes and is_said(meaning, said) for code, meaning in CODED_DETAILS):
+        return "(negated" not in part.text
     if part.codes and (part.text == _BARE_CODE or part.name.endswith("product")):
         return part.codes[-1 if part.text == _BARE_CODE else 0][1].casefold() in said
     return is_said(part.text, said) or (part.name == "Text" and _words_in(part.text) <= words)

@@ -22,6 +22,7 @@ from tests.support.clinical_files import ccd, cda_allergy, cda_code, cda_medicin
 from tests.support.summaries import narrative_rows
 
 RESULT = f'<observation moodCode="EVN">{cda_code("Sodium")}<value xsi:type="PQ" value="140"/>{{}}</observation>'
+BARE_CODE = "a code without a name (see the original document)"
 GIVEN = cda_medicine("Heparin", "{}")
 ENTRIES = {
     "allergy": ("48765-2", "AllergyIntolerance", cda_allergy("Latex", more="{}")),
@@ -89,14 +90,17 @@ def test_an_unknown_part_of_each_kind_of_entry_is_named(name, part):
     ("part", "texts"),
     [
         (related_observation("Stage", cda_code("II", "value")), ["Stage: II"]),
+        (related_observation("Size", '<value><low value="1"/><high value="2"/></value>'), ["Size: 1 to 2"]),
+        (related_observation("Kind", '<value><translation code="7"/></value>'), [f"Kind: {BARE_CODE}"]),
         (related_observation("Fasting", '<value xsi:type="BL" value="false"/>'), ["Fasting: no"]),
         (related_observation("Pain", cda_code("Strong", "value"), 'negationInd="true"'), ["Pain: Strong (negated)"]),
         (related(f'<act moodCode="RQO">{cda_code("Repeat")}</act>', "REFR"), ["Repeat (planned)"]),
         (related_observation("Gout", "<subject/>"), ["A related entry: see the original document"]),
-        ('<methodCode code="1234"/>', ["Method: a code without a name (see the original document)"]),
+        ('<methodCode code="1234"/>', [f"Method: {BARE_CODE}"]),
         ('<targetSiteCode><qualifier><value code="24028007"/></qualifier></targetSiteCode>', ["qualifier: Right"]),
         (related('<act moodCode="EVN"><code code="48767-8"/><text>Hurts at night</text></act>'), []),
         (related_observation("Status", '<value code="55561003" displayName="Active problem"/>'), []),
+        (related_observation("Degree", '<value code="24484000"/>'), ["Degree: severe"]),
         ("<author><assignedAuthor><assignedPerson><name>Dr Ito</name></assignedPerson></assignedAuthor></author>", []),
     ],
 )
@@ -144,11 +148,13 @@ def test_an_unreadable_date_is_named_and_is_a_gap(time, is_named):
     assert found.gaps == [("Observation", UNREADABLE_DATE)] * is_named
 
 
-def test_so_is_that_of_a_message():
+def test_an_unreadable_date_of_a_message_is_named_too():
     (found,) = convert_cda_or_hl7v2(oru(("K", 6.8, "F"), drawn="05.01.2027"))
 
-    assert facts_of(found, "DiagnosticReport")[0].also_sent == ("Time as sent: 05.01.2027",)
-    assert {*found.gaps} == {("DiagnosticReport", UNREADABLE_DATE), ("Observation", UNREADABLE_DATE)}
+    (result,), (report,) = facts_of(found, "Observation"), facts_of(found, "DiagnosticReport")
+    assert result.also_sent == report.also_sent == ("Time as sent: 05.01.2027",)
+    assert result.resource["effectiveDateTime"] == "2026-03-01", "it has the day of its report"
+    assert found.gaps == [("DiagnosticReport", UNREADABLE_DATE)]
 
 
 ONCE = '<effectiveTime value="201906041130+0200"/><doseQuantity value="1"/>'

@@ -1,7 +1,7 @@
 // Implants, operations and vaccinations.
 import { words } from '../../words/words.js';
 import { isOfCancelledVisit, visitWords, withoutVisitNote } from './cancellations.js';
-import { alike, day, grouped, line, list, named, notesOf, qualifiersOf, Section, statusWords, string } from './entries.js';
+import { alike, alsoSentOf, day, grouped, line, list, named, notesOf, qualifiersOf, Section, statusWords, string } from './entries.js';
 
 // These words only decide the order of the lines, and their signs on the timeline.
 const SURGERY = /e[ck]tom|plast[yi]|otom|ostom|surg|implant|replacement|bypass|transplant|graft|ca?esarean|stent|pacemaker|amputat|excision|repair|insertion|[ck]atheter|dialys|chemotherap|radiotherap|transfusion|operation|prothese|resektion|schrittmacher/i;
@@ -47,7 +47,8 @@ export function procedures(entries) {
   const section = new Section('procedures');
   const nameOf = ({ resource }) => named(resource.code) || words('chart.unnamedProcedure');
   const done = section.without('chart.left.notDone', section.valid(entries), hasStatus('not-done'), nameOf);
-  for (const same of alike(done, (each) => [nameOf(each), each.hospital, remarksOf(each)])) {
+  // Only what was also sent may say that an attempt has failed.
+  for (const same of alike(done, (each) => [nameOf(each), each.hospital, remarksOf(each), alsoSentOf(each.resource)])) {
     const title = nameOf(same[0]);
     section.lines.push(line(same, {
       rank: isOperation(title) ? 1 : isRoutine(title) ? 3 : 2, group: isOfCancelledVisit(same[0]) ? 'cancelledVisit' : '', title,
