@@ -150,6 +150,10 @@ class PeerUnreachableError(Exception):
     code = "peer.unreachable"
 
 
+class UnknownServiceError(PeerUnreachableError):
+    """A member's node runs a release that does not have this request."""
+
+
 class Peers(Protocol):
     """Requests to other members' nodes, over authenticated connections."""
 

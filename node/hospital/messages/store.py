@@ -12,14 +12,13 @@ from msgspec.structs import replace
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.records.release.chart_holds import ChartHolds
-from node.hospital.records.release.guardian_limits import NOTHING_CLOSED, GuardianRecordFilter
+from node.hospital.records.search.delegate_filter import DelegateFilter
 from node.hospital.vault.change_feed import ChangeFeed
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.id_set import StoredIdSet
 from node.hospital.vault.table_rules import BY_PATIENT, Erase, Import, Merger, Rebuild, Stage
 from node.hospital.vault.tables import PlainTable, Table
 from node.ledger.contracts.signers import DELEGATES, may_read_as_patient_or_delegate
-from node.ledger.views.delegates import find_delegate_restrictions
 
 WORDS_MAX = 4000
 DUE_MS = 28 * 86_400_000
@@ -100,7 +99,7 @@ class MessageStore:
     """
 
     def __init__(
-        self, context: MemberContext, data_keys: DataKeyStore, limits: GuardianRecordFilter, chart_holds: ChartHolds
+        self, context: MemberContext, data_keys: DataKeyStore, limits: DelegateFilter, chart_holds: ChartHolds
     ) -> None:
         """``limits`` and ``chart_holds`` say who must not get a patient's notices."""
         self.on_change: Callable[[bytes], None] = lambda _: None
@@ -217,10 +216,7 @@ class MessageStore:
         """Tell whether one of a patient's ``readers`` may see what has no labels, such as the name of a product."""
         if await in_thread(self._chart_holds.group_freezes, patient, reads_only=True):
             return False
-        if reader == patient:
-            return True
-        restrictions = find_delegate_restrictions(self._context.state, patient, reader, self._context.now_s())
-        return restrictions is None and await self._limits.hidden_from(reader, patient) == NOTHING_CLOSED
+        return not (await self._limits.hidden_from(reader, patient)).is_limited
 
 
 async def _adopt_messages(merger: Merger) -> None:

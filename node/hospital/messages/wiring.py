@@ -10,7 +10,7 @@ from node.hospital.messages.recall_lookup import PatientProductLookup
 from node.hospital.messages.store import MessageStore, PrivateMessageDetails
 from node.hospital.messages.withdrawn_corrections import WithdrawnCorrectionLookup
 from node.hospital.records.release.chart_holds import ChartHolds
-from node.hospital.records.release.guardian_limits import GuardianRecordFilter
+from node.hospital.records.search.delegate_filter import DelegateFilter
 from node.hospital.records.search.record_search import RecordSearchService
 from node.hospital.supply_chain.implants import ImplantRegistry
 from node.hospital.vault.data_keys import DataKeyStore
@@ -27,7 +27,7 @@ class MessagingComponents:
         self,
         context: MemberContext,
         data_keys: DataKeyStore,
-        limits: GuardianRecordFilter,
+        limits: DelegateFilter,
         chart_holds: ChartHolds,
         mail: MailSubscriptions,
         list_recalls: ListRecalls,

@@ -1,28 +1,96 @@
 """Decides what a delegate or guardian sees if something is hidden from them (docs/security/privacy.md, Delegates).
 
 They see that something is hidden, and not what: no hidden record, no entry about one, no research, and no condition of
-a rule that could name the topic.
+a rule that could name the topic. Which records are hidden, only their holders know (``search.delegate_filter``).
+
+Two kinds of exclusion *bind* somebody who acts for a patient: those that name them, and for a guardian also those of
+everybody that she has signed before the appointment, when she could not name them yet.
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import override
 
 from msgspec.structs import replace
 
 from caretrace.protocol.block import Event, Outcome, single_outcomes
+from caretrace.protocol.codes import marks_in, purposes_above
 from caretrace.protocol.consent import ALWAYS, ConsentGranted, ExclusionSet, Provision
 from caretrace.protocol.declaring import StateReader
-from node.ledger.contracts.access_decisions import decide_for_delegate, exclusions_naming_person
-from node.ledger.contracts.entries import CONSENTS, RECORDS, ConsentEntry
+from node.ledger.contracts.access_decisions import (
+    Exclusions,
+    decide_for_delegate,
+    exclusions_naming_person,
+    with_record_facts,
+)
+from node.ledger.contracts.entries import CONSENTS, FOR_EVERYONE, ConsentEntry, RecordEntry
 from node.ledger.contracts.former_dids import load_former_dids
-from node.ledger.contracts.policy import RecordFacts
-from node.ledger.contracts.signers import DELEGATES
+from node.ledger.contracts.policy import PolicyRequest, RecordFacts, evaluate_consents
+from node.ledger.contracts.record_state import load_record_facts, require_record
+from node.ledger.contracts.signers import DELEGATES, DELEGATIONS, is_guardian, was_activated_by
 from node.ledger.views.trail import LedgerReader, LedgerViewer
+
+FAMILY_PURPOSE = "FAMRQT"
+"""HL7's purpose of use "family requested"."""
+_PURPOSES = (FAMILY_PURPOSE, "PATRQT")
+
+
+def is_other_persons_guardian(state: StateReader, patient: bytes, did: bytes) -> bool:
+    """Tell a guardian from the patient's own account, which the ledger stores as one."""
+    return is_guardian(state, patient, did) and not was_activated_by(state, patient, did)
+
+
+def is_bound_by_exclusions(
+    state: StateReader, did: bytes, patient: bytes, time_s: int, charts: Iterable[bytes] = ()
+) -> bool:
+    """Tell whether an exclusion binds a patient's delegate, in her chart or in some other ``charts`` of hers."""
+    return any(
+        exclusions_naming_person(state, chart, did, time_s) or _before_appointment(state, did, patient, chart, time_s)
+        for chart in {patient, *charts}
+    )
+
+
+def is_hidden_before_appointment(
+    state: StateReader, did: bytes, patient: bytes, record: bytes, entry: RecordEntry, facts: RecordFacts, time_s: int
+) -> bool:
+    """Tell whether an earlier exclusion of everybody, in the chart that ``entry`` names, binds a patient's guardian."""
+    if not (exclusions := _before_appointment(state, did, patient, entry.patient, time_s)):
+        return False
+    anybody = PolicyRequest.of_member("", action="read", purpose=FAMILY_PURPOSE, time_s=time_s)
+    own = replace(with_record_facts(state, anybody, record, entry), practitioner=did)
+    requests = (each for purpose in _PURPOSES for each in replace(own, purpose=purpose).at_holder(facts))
+    return any(evaluate_consents(exclusions, each).reason == "excluded" for each in requests)
+
+
+def is_hidden_by_ledger(state: StateReader, did: bytes, record: bytes, time_s: int) -> bool:
+    """Tell whether every member can see that a record is hidden from a delegate. Its holder may hide more."""
+    entry = require_record(state, record)
+    facts = replace(load_record_facts(state, record, entry), marks=marks_in(entry.tags))
+    if not decide_for_delegate(state, did, record, entry, FAMILY_PURPOSE, time_s, facts).is_permitted:
+        return True
+    return is_hidden_before_appointment(state, did, entry.patient, record, entry, facts, time_s)
+
+
+def _before_appointment(state: StateReader, did: bytes, patient: bytes, chart: bytes, time_s: int) -> Exclusions:
+    """Those of another guardian do not count, and neither do those that are only about copies or research."""
+    appointment = DELEGATIONS.get(state, patient, did)
+    if appointment is None or not is_other_persons_guardian(state, patient, did):
+        return []
+    purposes = {*_PURPOSES, *(above for each in _PURPOSES for above in purposes_above(each))}
+
+    def binds(entry: ConsentEntry) -> bool:
+        root = entry.provision
+        is_hers = entry.delegate is None or was_activated_by(state, chart, entry.delegate)
+        is_about_reads = "read" in (root.actions or ("read",)) and not purposes.isdisjoint(root.purposes or purposes)
+        return is_hers and is_about_reads and entry.time_ms <= appointment.time_ms
+
+    listed = (each for each in FOR_EVERYONE.get(state, chart) if each.is_exclusion and time_s <= (each.end_s or time_s))
+    return [(each.consent, entry) for each in listed if (entry := CONSENTS.get(state, each.consent)) and binds(entry)]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestrictedDelegate:
-    """A delegate whom an exclusion of the patient names, or a guardian to whom the hospitals have ``closed`` records.
+    """A delegate whom an exclusion of the patient names, or one from whom the hospitals hide records.
 
     ``categories`` are those that such exclusions name. They may name the delegate by one of the ``former_dids``.
     """
@@ -31,17 +99,7 @@ class RestrictedDelegate:
     patient: bytes
     time_s: int
     categories: frozenset[str] = frozenset()
-    closed: frozenset[bytes] = frozenset()
     former_dids: tuple[bytes, ...] = ()
-
-    def sees_record(self, state: StateReader, record: bytes, facts: RecordFacts | None) -> bool:
-        """Tell whether the delegate may know of a record. ``facts`` has the details that a holder checks."""
-        entry = RECORDS.get(state, record)
-        # The exclusion says nothing about a linked DID's records, which may be about the same topic.
-        if entry is None or entry.patient != self.patient or record in self.closed:
-            return False
-        # "FAMRQT" is HL7's purpose of use "family requested".
-        return decide_for_delegate(state, self.did, record, entry, "FAMRQT", self.time_s, facts).is_permitted
 
     def sees_rule(self, state: StateReader, consent: bytes) -> bool:
         """Tell whether the delegate may know of a consent or an exclusion. A study can name a disease."""

@@ -1,16 +1,12 @@
-"""Applies ``node.ledger.views.delegates`` to the caller of a route that shows a patient's data.
+"""Filters a route's response for a caller who acts for the patient: a delegate or a guardian.
 
-A *delegate* acts for a patient, as a parent or a relative does. Two things can hide data from one:
-
-* The patient's exclusions, which are on the ledger. ``caller_if_restricted_delegate`` knows only these. Use it for
-  consents and research.
-* A hospital's limits for guardians, such as on a teenager's private records (``closed``). Only hospitals know them, so
-  ``caller_as_restricted_delegate`` is async, and knows both. Use it for all that names records.
+* Which records are hidden, their holders say (``hidden_from_caller``). Use that for all that names records.
+* Consents and research are redacted for a delegate whom an exclusion names (``caller_if_restricted_delegate``).
 
 A route filters its response where it can, and otherwise refuses it. Nothing is hidden from the operator here.
 """
 
-from dataclasses import replace
+from collections.abc import Sequence
 from functools import partial
 
 from starlette.requests import Request
@@ -20,12 +16,12 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.refusals import WITHHELD
 from caretrace.protocol.trail import subjects_of
 from node.hospital.member.threads import in_thread
-from node.hospital.records.release.guardian_limits import NOTHING_CLOSED
+from node.hospital.records.search.delegate_filter import HiddenRecords
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import ACCESSES, CONSENTS, RECORDS
 from node.ledger.views.delegates import DelegateViewer, RestrictedDelegate, find_delegate_restrictions
 from node.ledger.views.disclosure import StateWithDisclosurePermits
-from node.ledger.views.rendering import EntryFilter, walk_records
+from node.ledger.views.rendering import EntryFilter, walk_linked_list
 from node.ledger.views.trail import LedgerViewer
 from node.servers.api.authorization import caller_did, viewer_of, visibility_filter
 from node.servers.api.responses import ProblemError, hint_for_code, message_for_code
@@ -44,17 +40,9 @@ def caller_if_restricted_delegate(
     )
 
 
-async def caller_as_restricted_delegate(
-    request: Request, services: NodeServices, patient: bytes
-) -> RestrictedDelegate | None:
-    """Return the caller if records of this patient are hidden from them: by an exclusion, or as a guardian."""
-    did = caller_did(request)
-    delegate = caller_if_restricted_delegate(request, services, patient)
-    closed = NOTHING_CLOSED if did is None else await services.guardian_filter.hidden_from(did, patient)
-    if did is None or closed == NOTHING_CLOSED:
-        return delegate
-    delegate = delegate or RestrictedDelegate(did=did, patient=patient, time_s=services.context.now_s())
-    return replace(delegate, closed=closed.records)
+async def hidden_from_caller(request: Request, services: NodeServices, patient: bytes) -> HiddenRecords:
+    """Return what a patient or her hospitals hide from the caller; nothing unless the caller acts for her."""
+    return await services.record_search.delegates.hidden_from(caller_did(request), patient)
 
 
 def hidden_from_delegate_error() -> ProblemError:
@@ -78,7 +66,7 @@ async def refuse_if_records_hidden(request: Request, services: NodeServices, pat
     Raises:
         ProblemError: some records are hidden.
     """
-    if await caller_as_restricted_delegate(request, services, patient):
+    if (await hidden_from_caller(request, services, patient)).needs_filter:
         raise hidden_from_delegate_error()
 
 
@@ -103,28 +91,32 @@ def caller_if_consent_redacted(request: Request, services: NodeServices, consent
     return delegate
 
 
-async def is_record_hidden_from_delegate(
-    request: Request, services: NodeServices, record: bytes, patient: bytes | None = None
-) -> bool:
-    """Tell whether a record is hidden from the caller, as a delegate of its patient or of the linked ``patient``."""
-    state = services.ledger.state
-    entry = RECORDS.get(state, record) if caller_did(request) else None
+async def without_hidden_records(
+    request: Request, services: NodeServices, records: Sequence[bytes], patient: bytes | None = None
+) -> Sequence[bytes]:
+    """Filter records of one chart for the caller, as a delegate of its patient or of the linked ``patient``."""
+    entry = RECORDS.get(services.ledger.state, records[0]) if records and caller_did(request) else None
     if entry is None:
-        return False
-    delegate = await caller_as_restricted_delegate(request, services, patient or entry.patient)
-    if delegate is None and patient not in (None, entry.patient):
-        delegate = await caller_as_restricted_delegate(request, services, entry.patient)
-    if delegate is None:
-        return False
-    await services.part_links.refresh_for([record])
-    known = await in_thread(services.ingest_components.twins.facts_finder(), record, reads_only=True)
-    if delegate.sees_record(state, record, known):
-        return False
-    if record in delegate.closed:
-        return True
+        return records
+    own = await hidden_from_caller(request, services, entry.patient)
+    # What is hidden in one chart says nothing about a linked one's records, which may be about the same topic.
+    is_beyond = (
+        patient and patient != entry.patient and (await hidden_from_caller(request, services, patient)).is_limited
+    )
+    hidden = {*records} if is_beyond else {*filter(own.hides, records)}
     # A relative who is a physician keeps what they may read as one, such as in an emergency.
-    treatment = request.scope["asked"].treatment(entry.patient)
-    return treatment is None or not treatment.covers(record, known)
+    if hidden and (treatment := request.scope["asked"].treatment(entry.patient)):
+        await services.part_links.refresh(entry.patient)
+        facts_of = services.ingest_components.twins.facts_finder()
+        hidden -= await in_thread(
+            lambda: {each for each in hidden - own.closed if treatment.covers(each, facts_of(each))}, reads_only=True
+        )
+    return [each for each in records if each not in hidden]
+
+
+async def is_record_hidden_from_delegate(request: Request, services: NodeServices, record: bytes) -> bool:
+    """Tell whether a record is hidden from the caller."""
+    return not await without_hidden_records(request, services, [record])
 
 
 async def visible_outcome_parts(request: Request, services: NodeServices, outcome: Outcome) -> list[Outcome]:
@@ -150,11 +142,10 @@ async def _is_outcome_hidden(request: Request, services: NodeServices, outcome: 
     record = getattr(event, "record", b"")
     about = RECORDS.get(state, record) if record else None
     patient = about.patient if about else getattr(event, "patient", None)
-    delegate = await caller_as_restricted_delegate(request, services, patient) if patient else None
-    if delegate is None:
+    if not patient or not (await hidden_from_caller(request, services, patient)).needs_filter:
         return False
     seen = {record} if about and not await is_record_hidden_from_delegate(request, services, record) else set()
-    return not DelegateViewer("", delegate=delegate, records=frozenset(seen)).sees_entry(state, outcome)
+    return not _viewer_of(request, services, patient, frozenset(seen)).sees_entry(state, outcome)
 
 
 async def is_object_hidden(request: Request, services: NodeServices, id_kind: IdKind, object_id: bytes) -> bool:
@@ -178,15 +169,17 @@ async def viewer_if_trail_filtered(
     request: Request, services: NodeServices, subject: bytes | None
 ) -> LedgerViewer | None:
     """Return the viewer for whom the trail of a person must be filtered; None if the caller may see all of it."""
-    delegate = None if subject is None else await caller_as_restricted_delegate(request, services, subject)
-    if delegate is None:
+    if subject is None or not (hidden := await hidden_from_caller(request, services, subject)).needs_filter:
         return viewer_of(request)
-    await services.part_links.refresh(delegate.patient)
+    judged = walk_linked_list(hidden.newest, partial(RECORDS.get, services.ledger.state))
+    seen = await in_thread(lambda: frozenset(each for each, _ in judged if not hidden.hides(each)), reads_only=True)
+    return _viewer_of(request, services, subject, seen)
 
-    def seen_records() -> frozenset[bytes]:
-        state = services.ledger.state
-        records = walk_records(state, delegate.patient)
-        facts_of = services.ingest_components.twins.facts_finder()
-        return frozenset(each for each, _ in records if delegate.sees_record(state, each, facts_of(each)))
 
-    return DelegateViewer("", delegate=delegate, records=await in_thread(seen_records, reads_only=True))
+def _viewer_of(request: Request, services: NodeServices, patient: bytes, seen: frozenset[bytes]) -> DelegateViewer:
+    did = caller_did(request)
+    assert did is not None, "only from a person is anything hidden"
+    unnamed = RestrictedDelegate(did=did, patient=patient, time_s=services.context.now_s())
+    return DelegateViewer(
+        "", delegate=caller_if_restricted_delegate(request, services, patient) or unnamed, records=seen
+    )

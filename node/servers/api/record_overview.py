@@ -26,7 +26,7 @@ from caretrace.protocol.ids import IdKind
 from node.hospital.member.threads import in_thread
 from node.hospital.records.release.delayed_release import WAIT_MS_MAX
 from node.hospital.records.search.conversion_status import ConversionStatus
-from node.hospital.records.search.unlisted import RECORDS_MAX
+from node.hospital.records.search.withheld_messages import RECORDS_MAX
 from node.hospital.records.store.chart_groups import Group, GroupKey, has_rules_within_groups, newest_in
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import is_member_or_successor, latest_successor_or_self
@@ -166,7 +166,7 @@ async def _find_newest(
     closed = {*corrections}
     if reader and corrections:
         # Only its custodian can tell a withdrawal from the correction of a closed record.
-        closed = await services.record_search.unlisted.silently_refused(patient, reader, corrections, set())
+        closed = await services.record_search.listing_for(patient, None).silently_refused(reader, corrections, ())
     return next((record for record in changes if record not in closed), None)
 
 

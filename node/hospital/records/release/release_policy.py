@@ -22,7 +22,9 @@ Each form, flag and notice about a patient names a *step* on one scale, and her 
 
 Her consents read at every step. The first two steps also decide about discovery, so they arrive as a ``protection``.
 
-A read can also fail one of the ``PermitChecks``, which may have to wait: for a restore, a guardian's limits, third
+Delegates and guardians pass the same rules, and a guardian also ``for_guardian``. That needs the record's content.
+
+A read can also fail one of the ``PermitChecks``, which may have to wait: for a restore, for that content, third
 hospitals, changes in the EHR, and unprocessed messages.
 
 ``policy_factory`` loads what this member knows, and ``release_requests`` asks the ledger about the recipient. What a
@@ -36,7 +38,7 @@ from typing import override
 
 from msgspec.structs import replace
 
-from caretrace.protocol.codes import CATEGORIES, HIDDEN_MARK, TOLD_MARK
+from caretrace.protocol.codes import CATEGORIES, HIDDEN_LABEL, HIDDEN_MARK, NOT_FOR_GUARDIANS, TOLD_MARK
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.treatment import BY_CLAIM
@@ -69,6 +71,7 @@ from node.ledger.contracts.record_state import load_versions
 from node.ledger.views.access import PractitionerChartRights
 from node.ledger.views.activations import is_activated_by
 from node.ledger.views.classes import RecordClass
+from node.ledger.views.delegates import FAMILY_PURPOSE
 from node.settings.config import ProtectionPolicy, Step
 
 RELEASED = ""
@@ -112,6 +115,8 @@ class RecordReleasePolicy(RecordClass, frozen=True, kw_only=True):
         labels_of_facts: if it is a message, its facts' sensitive labels, such as a ward's. Only if she hides a topic.
         opens_in_emergency: it is ``closed`` only by a freeze that lets break-glass access through.
         frozen_account: the account that has activated its chart, while that account's own chart is frozen.
+        guardian_labels: its topics, and its labels for guardians. Only set in the policies for one guardian.
+        is_teenagers: she counts as hiding each topic from that guardian.
         lapsed, unended: the patient's rules whose periods the ledger misjudges (``release_requests``).
     """
 
@@ -135,6 +140,8 @@ class RecordReleasePolicy(RecordClass, frozen=True, kw_only=True):
     labels_of_facts: RecordFacts | None = None
     opens_in_emergency: bool = False
     frozen_account: bytes | None = None
+    guardian_labels: frozenset[str] = frozenset()
+    is_teenagers: bool = False
     lapsed: frozenset[bytes] = frozenset()
     unended: tuple[tuple[bytes, int], ...] = ()
 
@@ -161,10 +168,26 @@ class RecordReleasePolicy(RecordClass, frozen=True, kw_only=True):
         return self._decide(ClinicalSearch(state, self.record, self.entry, time_s * 1000, reader=reader, rights=rights))
 
     def for_delegate(self, state: StateReader, delegate: bytes, time_s: int) -> str:
-        """Decide whether a delegate may read it, and so may find it in a list."""
-        # "FAMRQT" is HL7's purpose of use "family requested".
-        request = PatientRead(state, self.record, self.entry, time_s * 1000, reader=delegate, purpose="FAMRQT")
+        """Decide whether a delegate or guardian may read it, and so may find it in a list or in the trail."""
+        request = PatientRead(state, self.record, self.entry, time_s * 1000, reader=delegate, purpose=FAMILY_PURPOSE)
+        # A hidden record stays hidden when it is erased or frozen.
+        is_held_back = self.closed or self.is_for_patient_only
+        if is_held_back and replace(self, closed="", is_for_patient_only=False)._decide(request) == DENIED:
+            return DENIED
         return self._decide(request)
+
+    def for_guardian(self) -> str:
+        """Decide what the hospital itself hides from a guardian, whatever ground they read on."""
+        if not self.guardian_labels.isdisjoint({*NOT_FOR_GUARDIANS, HIDDEN_LABEL}):
+            return DENIED
+        if not self.is_teenagers:
+            return RELEASED
+        is_genetic = all("genetics" in each.categories for each in self.through_originals or [self.facts])
+        if self.guardian_labels or is_genetic or self.is_in_doubt:
+            return DENIED
+        if self.is_unreadable:
+            return ONLY_A_COPY if self.is_copy else DENIED  # Its custodian may have checked it.
+        return RELEASED
 
     def for_copy(self, state: StateReader, member: str, time_s: int) -> str:
         """Decide whether a member may have a copy. The custodian always gets its own record back."""

@@ -4,7 +4,7 @@ A long stay brings thousands of messages. Nearly all are fully converted, and di
 What they have in common, their *shape*, is remembered until one of its rows changes. No decision is remembered.
 """
 
-from collections.abc import Hashable, Mapping
+from collections.abc import Callable, Hashable, Iterator, Mapping
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -63,6 +63,18 @@ class ChartOriginals:
                     withheld.update(status.withheld)
         newest = sorted(originals, reverse=True)[:ORIGINALS_MAX]
         return ConversionStatus(tuple(originals[each] for each in newest), tuple(sorted(withheld)[:WITHHELD_MAX]))
+
+    def select_messages(
+        self, groups: Mapping[GroupKey, Group], reader: ConversionStatusReader, is_wanted: Callable[[bytes], bool]
+    ) -> Iterator[bytes]:
+        """Yield the originals that pass a test for messages. One that passes it stands for all of its shape."""
+        # The empty type is a content that is no FHIR resource.
+        for key in (key for key in groups if self._may_have_originals(key) and not key.held.kind):
+            for first, *others in self._by_shape(groups[key], reader):
+                if is_wanted(first):
+                    yield from (first, *others)
+                else:
+                    yield from filter(is_wanted, others)
 
     def _may_have_originals(self, key: GroupKey) -> bool:
         return may_be_original(key) and is_member_or_successor(self._context.member, key.custodian, self._context.state)

@@ -29,7 +29,7 @@ from tests.support.staff_browsers import Ward
 from tests.support.two_ehrs import in_region
 
 FACTS = {"Condition": "Asthma", "MedicationRequest": "Apixaban", "Observation": "Potassium"}
-ASKED_OF_EACH_CHART = {"source.gaps/2": 2, "custody.unlisted": 1, "identity.matches": 1}
+ASKED_OF_EACH_CHART = {"source.gaps/2": 2, "custody.withheld": 1, "identity.matches": 1}
 """North is asked for the gaps of both charts, and about its own chart for the rest."""
 
 

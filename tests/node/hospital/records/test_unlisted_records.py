@@ -4,9 +4,11 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from caretrace.protocol.codec import encode
-from node.hospital.records.search.unlisted import UNLISTED_SERVICE, UnlistedRequest
+from caretrace.protocol.consent import Exclude, Period
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.search.withheld_messages import WithheldRequest
 from tests.support.fhir_gateways import code_of
+from tests.support.hospitals import content_of
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor
 from tests.support.two_ehrs import ALLERGY, DIAGNOSIS, ELI, HIV, in_region
@@ -86,9 +88,27 @@ async def test_a_closed_hospital_fails_no_search_of_the_readable_chart(north, so
 @in_region
 async def test_a_node_that_does_not_ask_still_reports_the_gap_and_no_reason(north, south):
     await closed_after_transfer(north, south)
-    south.node.record_search.unlisted.ask = AsyncMock(return_value=None)
+    south.node.record_search.withheld.ask = AsyncMock(return_value=None)
 
     assert await south.see("901") == ["Latex", NOT_RELEASED]
+
+
+@in_region
+async def test_a_silent_custodian_adds_no_hidden_record_to_a_list_but_a_gap(north, south):
+    south.start(discovery_partners=("north",))
+    ada = await north.register_with_key("101", "Ada Berg", "X123")
+    for day in (2026_03_05, 2026_05_04):
+        about = RecordMetadata(patient=ada.key, categories=("procedure",), days=(day, day))
+        await north.node.uploads.upload(content_of(f"A cast on {day}.".encode()), about)
+    await south.admit("901", "Ada Berg", national="X123")
+    march = provision("deny", days=Period(2026_03_01, 2026_03_31))
+    assert north.region.chain.do("consent.exclude", Exclude(march, False), [ada], "north").code == "ok"
+    assert len((await south.list_records(ada.key))["records"]) == 1
+
+    south.node.record_search.withheld.ask = AsyncMock(return_value=None)
+
+    listed = await south.list_records(ada.key)
+    assert (listed["records"], causes(listed).count(("unreachable", []))) == ([], 1)
 
 
 @pytest.mark.slow
@@ -110,10 +130,9 @@ async def test_only_the_hospital_of_a_permitted_reader_learns_that_a_chart_is_cl
     north.region.chain.enrol(stranger := Actor("ola"), "east")
 
     async def scope(peer, reader):
-        encoded = await north.node.record_search.unlisted.on_request(
-            peer, encode(UnlistedRequest(chart, reader.key, 0, ()))
+        response = await north.node.record_search.withheld.answer(
+            peer, WithheldRequest(chart, reader.key, 0, "clinician")
         )
-        response = UNLISTED_SERVICE.response_codec.decode(encoded)
         return response and response.scope
 
     assert [await scope("south", ELI), await scope("east", ELI), await scope("east", stranger)] == ["none", None, "all"]

@@ -1,6 +1,5 @@
 """What Pia's delegate Sam sees if something is hidden from him (docs/security/privacy.md, Delegates)."""
 
-import dataclasses
 from types import SimpleNamespace
 
 import pytest
@@ -10,7 +9,7 @@ from caretrace.protocol.access import Read, ReadsReceived
 from caretrace.protocol.block import Outcome
 from caretrace.protocol.consent import ConsentGranted, ExclusionSet
 from node.ledger.contracts.entries import CONSENTS
-from node.ledger.views.delegates import DelegateViewer, find_delegate_restrictions
+from node.ledger.views.delegates import DelegateViewer, find_delegate_restrictions, is_hidden_by_ledger
 from tests.support.given_state import (
     BEN,
     GRANT,
@@ -67,20 +66,11 @@ def test_who_is_restricted(facts, is_restricted):
 
 
 @table(
-    "fact, closed, is_seen",
-    {
-        "another category": (record(OTHER), (), True),
-        "the hidden category": (record(OTHER, category="note"), (), False),
-        "a linked DID's": (record(OTHER, patient=NOBODY), (), False),
-        "one that the hospitals have closed": (record(OTHER), (OTHER,), False),
-        "an unknown one": ({}, (), False),
-    },
+    "fact, is_hidden",
+    {"another category": (record(OTHER), False), "the hidden category": (record(OTHER, category="note"), True)},
 )
-def test_which_records_he_sees(fact, closed, is_seen):
-    state = given(EXCLUDED_SAM, fact)
-    sam = dataclasses.replace(sam_in(state), closed=frozenset(closed))
-
-    assert sam.sees_record(state, OTHER, None) is is_seen
+def test_which_records_the_ledger_alone_hides_from_him(fact, is_hidden):
+    assert is_hidden_by_ledger(given(EXCLUDED_SAM, fact), SAM, OTHER, NOW_S) is is_hidden
 
 
 LATELY = since(2020_01_01)

@@ -97,13 +97,14 @@ async def test_topics_stay_closed_to_a_parent_after_the_eighteenth_birthday(fami
     assert not await family.reads(record)
 
 
-async def test_without_the_holders_answer_a_list_leaves_out_all_records_with_labels(family: Family) -> None:
+async def test_without_the_holders_answer_a_list_has_a_gap_in_place_of_its_records(family: Family) -> None:
     await family.with_child(age=6)
-    plain = await family.add(b"asthma")
-    _ = await family.add(b"a scan", "NOPAT")
+    _ = await family.add(b"asthma"), await family.add(b"a scan", "NOPAT")
     del family.nodes["north"]
 
-    assert await family.listed() == {plain}
+    page = (await family.ask("/v1/records", patient=encode_did(family.child))).json()
+
+    assert (page["records"], [each["cause"] for each in page["incomplete"]]) == ([], ["unreachable"])
 
 
 @pytest.mark.parametrize(
