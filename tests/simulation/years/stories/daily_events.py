@@ -215,6 +215,9 @@ async def sign_unknown_form(s: Scene) -> None:
     await report(s, "A31", s.ehr.pid(s.person), f"CON|1|F7^Record sharing opt-out||{s.world.new_number()}{'|' * 7}A")
     s.person.paused_at = s.at
     await s.everybody_asks(RARE_MOMENT)
+    asked = [each for each in (await s.desk("officer questions"))["questions"] if each["code"] == "F7"]
+    s.judge.require(asked, 6, "the questions", f"they do not name the form of {s.person}")
+    await s.desk("officer answer F7 desk")
     tasks = [each["task"] for each in (await s.desk("patient worklist"))["tasks"] if each["kind"] == "unknown_choice"]
     s.judge.require(tasks, 6, "the worklist", f"it does not name the form of {s.person}")
     for task in tasks:
