@@ -166,3 +166,13 @@ def test_each_change_of_who_controls_a_file_is_a_security_event(desk: Desk, capl
         *("claim-or-recovery", "move-number", "forget"),
     ]
     assert not any(child in str(each) for each in events)
+
+
+def test_a_parents_export_says_that_it_may_be_incomplete_although_nothing_is_hidden(desk: Desk, tmp_path: Path) -> None:
+    child = child_of_both(desk, 40)
+    desk.add_record(child)
+
+    export = f"record export --patient {child} --as dad --purpose FAMRQT --out {tmp_path} --node north"
+    done = desk.network.run(*export.split())
+
+    assert (done.exit_code, "this list may be incomplete" in done.stderr) == (0, True), done.output
