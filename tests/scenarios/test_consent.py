@@ -35,7 +35,7 @@ class Ward:
         path = self.network.folder / "record.json"
         path.write_text(json.dumps({"resourceType": "Observation", "of": patient, "category": category}))
         add = ("record", "add", str(path), "--patient", patient, "--category", category, "--node", node)
-        record: str = self.network.ask(*add, *more)["record"]
+        record: str = self.network.ask(*add, "--new", *more)["record"]
         return record
 
     def consent(self, *words: str) -> dict[str, Any]:

@@ -16,6 +16,8 @@ from collections.abc import Callable
 from hashlib import blake2b
 from typing import Any, NamedTuple
 
+from msgspec import Struct
+
 from caretrace.operations.source import RESOURCE_NAME
 from node.formats.analysis.identity_keys import to_relative_reference, without_version
 from node.formats.fhir.elements import walk_objects
@@ -49,6 +51,15 @@ class FileLink(NamedTuple):
     media_type: str = ""
     size_bytes: int = 0
     hash: str = ""
+
+
+class SyncedFile(Struct, frozen=True, array_like=True):
+    """A file that was fetched and checked: digests of its link and its Binary, its SHA-1, and its ``ETag`` if any."""
+
+    link: str
+    digest: str
+    hash: str
+    etag: str
 
 
 def without_signature(text: str) -> str:

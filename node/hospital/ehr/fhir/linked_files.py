@@ -16,7 +16,7 @@ import msgspec
 from urllib3 import HTTPResponse
 
 from node.formats.analysis.bundles import INLINED_TYPES
-from node.formats.analysis.file_links import FileLink, binaries_of, linked_files_of, without_signature
+from node.formats.analysis.file_links import FileLink, SyncedFile, binaries_of, linked_files_of, without_signature
 from node.formats.fhir.file_formats import may_be_json
 from node.formats.fhir.patient_matching import sanitise_text
 from node.hospital.ehr.fhir.client import (
@@ -32,7 +32,6 @@ from node.hospital.ehr.fhir.client import (
     resource_type_of,
 )
 from node.hospital.ehr.fhir.file_checks import hash_of, is_unverified, stated_hash, why_contradicted, why_other_type
-from node.hospital.ehr.progress import SyncedFile
 from node.settings.config import is_https_or_loopback, without_default_port
 
 REDIRECTS_MAX = 3

@@ -10,7 +10,7 @@ from hashlib import blake2b
 from itertools import chain, product
 
 from node.formats.analysis.bundles import INLINED_TYPES
-from node.formats.analysis.file_links import FileLink, without_signatures
+from node.formats.analysis.file_links import FileLink, SyncedFile, without_signatures
 from node.formats.analysis.identity_keys import (
     encounter_identifier_queries,
 )
@@ -29,7 +29,6 @@ from node.hospital.ehr.fhir.client import (
 )
 from node.hospital.ehr.fhir.linked_files import fetch_file, files_of, link_digest
 from node.hospital.ehr.fhir.searches import search_resource_type
-from node.hospital.ehr.progress import SyncedFile
 from node.hospital.ehr.sync_problems import FAILED, STAY_UNREAD, SyncProblem, make_sync_problem
 
 STAYS = ("Encounter", "EpisodeOfCare")

@@ -34,6 +34,7 @@ import trio
 from msgspec.structs import replace
 
 from node.formats.analysis.bundles import INLINED_TYPES
+from node.formats.analysis.file_links import SyncedFile
 from node.formats.fhir.patient_matching import demographics_of
 from node.hospital.ehr.fhir.chart_locks import NOBODY, ChartLocks
 from node.hospital.ehr.fhir.client import (
@@ -75,7 +76,7 @@ from node.hospital.ehr.fhir.replaced_server import (
 )
 from node.hospital.ehr.fhir.searches import search_resource_type
 from node.hospital.ehr.fhir.threads import run_ehr_request
-from node.hospital.ehr.progress import RETRY_MS_MIN, SyncedFile, SyncedResource, SyncStateStore, SyncWatermark
+from node.hospital.ehr.progress import RETRY_MS_MIN, SyncedResource, SyncStateStore, SyncWatermark
 from node.hospital.ehr.statements.model import EHR, Protection
 from node.hospital.ehr.statements.service import StatementService, Subject
 from node.hospital.ehr.sync_problems import FAILED, LOST_ORIGINAL, WHOLE_CHART, SyncProblem
