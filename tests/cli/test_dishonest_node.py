@@ -141,7 +141,7 @@ def test_content_that_is_not_the_registered_one_is_never_written(
 ) -> None:
     (shared.folder / "doc").write_bytes(b"the only truth")
     about = ("--patient", "pia", "--category", "note", "--node", "north")
-    record = shared.ask("record", "add", str(shared.folder / "doc"), *about)["record"]
+    record = shared.ask("record", "add", str(shared.folder / "doc"), "--new", *about)["record"]
     shared.ask(*GRANT, "--node", "north")
     out = shared.folder / "out"
     out.write_bytes(b"what was there before")
@@ -157,7 +157,7 @@ def test_content_that_is_not_the_registered_one_is_never_written(
 def test_a_served_that_is_another_transaction_opens_nothing(shared: Operated) -> None:
     (shared.folder / "doc").write_bytes(b"the only truth")
     about = ("--patient", "pia", "--category", "note", "--node", "north")
-    added = shared.ask("record", "add", str(shared.folder / "doc"), *about)
+    added = shared.ask("record", "add", str(shared.folder / "doc"), "--new", *about)
     shared.ask(*GRANT, "--node", "north")
     out = ("--out", str(shared.folder / "out"))
     lie = where("/key", changed(served=added["transaction"]))
@@ -171,7 +171,7 @@ def test_a_served_that_is_another_transaction_opens_nothing(shared: Operated) ->
 def test_who_gets_no_proof_of_a_record_gets_no_record(shared: Operated) -> None:
     (shared.folder / "doc").write_bytes(b"an old letter")
     about = ("--patient", "pia", "--category", "note", "--node", "north")
-    added = shared.ask("record", "add", str(shared.folder / "doc"), *about)
+    added = shared.ask("record", "add", str(shared.folder / "doc"), "--new", *about)
     # A node without the block of the registration does not name the transaction.
     lie = where(f"/v1/records/{added['record']}", changed(transaction=None))
     out = ("--out", str(shared.folder / "unproven"))
@@ -184,8 +184,8 @@ def test_who_gets_no_proof_of_a_record_gets_no_record(shared: Operated) -> None:
 def test_a_registration_that_is_not_the_records_is_not_believed(shared: Operated) -> None:
     (shared.folder / "doc").write_bytes(b"the only truth")
     about = ("--patient", "pia", "--category", "note", "--node", "north")
-    first = shared.ask("record", "add", str(shared.folder / "doc"), *about)
-    second = shared.ask("record", "add", str(shared.folder / "doc"), *about)
+    first = shared.ask("record", "add", str(shared.folder / "doc"), "--new", *about)
+    second = shared.ask("record", "add", str(shared.folder / "doc"), "--new", *about)
     shared.ask(*GRANT, "--node", "north")
     out = ("--out", str(shared.folder / "out"))
     lie = where(f"/v1/records/{first['record']}", changed(transaction=second["transaction"]))

@@ -37,7 +37,7 @@ def in_force(network: Operated, patient: str = "pia") -> list[str]:
 
 def add_record(network: Operated) -> str:
     (network.folder / "note.txt").write_text("Allergic to penicillin.")
-    return ask(network, f"record add {network.folder}/note.txt --patient pia --category note")["record"]
+    return ask(network, f"record add {network.folder}/note.txt --patient pia --category note --new")["record"]
 
 
 def client_of_pia(network: Operated) -> Client:

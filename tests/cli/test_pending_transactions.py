@@ -50,12 +50,17 @@ def test_a_write_and_its_lookup_name_the_lost_quorum_and_say_whether_to_repeat_i
         assert advice in answer["error"]["message"] + answer["error"]["hint"]
 
 
-def test_of_several_files_those_after_the_pending_one_are_left_to_add(outage: Operated) -> None:
+@pytest.mark.parametrize(
+    ("option", "hint"), [("--new", "still to add: the 1 file after k.txt"), ("", "the command can be repeated")]
+)
+def test_of_several_files_those_after_the_pending_one_are_left_to_add(outage: Operated, option: str, hint: str) -> None:
     (outage.folder / "na.txt").write_text("Sodium 140")
 
-    stopped = timed_out(outage, f"record add {outage.folder}/k.txt {outage.folder}/na.txt --patient pia")
+    stopped = timed_out(
+        outage, f"record add {outage.folder}/k.txt {outage.folder}/na.txt --patient pia {option}".strip()
+    )
 
-    assert "still to add: the 1 file after k.txt" in stopped["error"]["hint"]
+    assert hint in stopped["error"]["hint"]
 
 
 def test_a_pending_transaction_keeps_the_codes_of_one_that_no_block_has(outage: Operated) -> None:

@@ -21,8 +21,8 @@ pytestmark = pytest.mark.slow
 NORTH = ("--patient", "pia", "--node", "north")
 
 
-def add(network, path, category="document"):
-    return network.run("record", "add", str(path), "--category", category, *NORTH)
+def add(network, path, category="document", *more):
+    return network.run("record", "add", str(path), "--category", category, *more, *NORTH)
 
 
 def record_of(result):
@@ -101,7 +101,7 @@ def test_a_patient_who_cannot_be_compared_is_said_to_be_so(network):
     said = [add(network, written(network, each)).stderr for each in files]
     said.append(network.run("record", "import", str(written(network, wrapped)), *NORTH).stderr)
     name(network, "urn:oid:2.999.7|880031", "Tunde", "3.2.1994")
-    later = [add(network, written(network, each)).stderr for each in files]
+    later = [add(network, written(network, each), "document", "--new").stderr for each in files]
 
     assert ["was not compared" in each for each in said] == [True] * 4
     assert ["was not compared" in each for each in later] == [False, True, False]

@@ -132,7 +132,8 @@ async def test_a_content_that_is_added_twice_keeps_its_labels_and_its_exclusion(
     async with hospital(tmp_path) as play:
         play.records["1"] = (await send(play, "add", content, "--sensitivity", "HIV"))["record"]
         await play.act({"do": "exclude", "record": "1", "name": "mine"})
-        play.records["2"] = (await send(play, "add", content))["record"]
+        assert (await send(play, "add", content))["record"] == play.records["1"]
+        play.records["2"] = (await send(play, "add", content, "--new"))["record"]
         play.records["3"] = (await send(play, "add", SCAN + b" about something else"))["record"]
 
         twin, other = (play.documents()[number] for number in "23")

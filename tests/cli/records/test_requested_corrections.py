@@ -15,7 +15,7 @@ def add_record(network: Operated) -> str:
     path = network.folder / "result.json"
     path.write_text('{"resourceType": "Observation"}')
     add = ("record", "add", str(path), "--patient", "pia", "--category", "laboratory", "--node", "north")
-    record: str = network.ask(*add)["record"]
+    record: str = network.ask(*add, "--new")["record"]
     return record
 
 

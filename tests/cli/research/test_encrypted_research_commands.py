@@ -62,7 +62,7 @@ class Research:
 
     def add_record(self, patient: str, category: str = "laboratory") -> str:
         words = ("record", "add", str(self.file), "--category", category, "--patient", patient, "--node", "north")
-        return self.network.ask(*words)["record"]
+        return self.network.ask(*words, "--new")["record"]
 
     def read(self, record: str, exit_code: int = 0) -> dict[str, Any]:
         return self.do("ren", "south", f"record get {record} --study {self.study} --out {self.file}.out", exit_code)
