@@ -78,7 +78,6 @@ from node.hospital.ehr.worklist import IdentityReviewWorklist
 from node.hospital.member.context import MemberContext
 from node.hospital.member.service_watch import watch_service
 from node.hospital.member.workers import Worker
-from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.people.lost_mrns import ChartsMissingMrnScanner
 from node.hospital.people.mpi_store import MpiStore
 from node.hospital.people.patient_erasure import PatientErasureService
@@ -88,7 +87,7 @@ from node.hospital.people.unclaimed import PatientRegistrar
 from node.hospital.records.corrections.misfiled import MrnMover
 from node.hospital.records.ingest.request import IngestComponents
 from node.hospital.records.release.bare_codes import BareCodeReport
-from node.hospital.records.release.chart_holds import ChartHolds
+from node.hospital.records.release.policy_factory import ReleasePolicyFactory
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, VaultUnreachableError
 from node.settings.config import Config
 from node.settings.home import Home
@@ -123,8 +122,7 @@ class EhrConnector:
         patient_erasure: PatientErasureService,
         chart_matcher: UnclaimedChartMatchWorker,
         gaps: ChartGapExchange,
-        holds: ChartHolds,
-        relations: ChartRelationStore,
+        policies: ReleasePolicyFactory,
     ) -> None:
         """Connect the components, and let ``search`` and ``gaps`` ask them. Nothing runs yet."""
         self.settings, self.system = settings, system = config.source, config.patient_number_system
@@ -133,6 +131,8 @@ class EhrConnector:
         self._expects_sharing = config.expect_sharing
         self.unknown_record_labels = ingest.unknown_labels
         self._held = ingest.held
+        self._policies = policies
+        holds, relations = policies.holds, policies.relation_store
         self.client = ehr = EhrClient(home, settings, context.wall_ms, sleep_blocking, reads_names=config.gateway.names)
         intake = EhrIngester(ingest, ehr)
         self.progress = progress = SyncStateStore(data_keys)
@@ -182,7 +182,7 @@ class EhrConnector:
         self.workers += [self.coverage.rereads, pulls.opt_outs] if settings.fhir else []
         choices = UndecidedChoiceWorker(context, entries, statements.find_paused, statements.update_pause)
         self.workers += [choices] if system else []
-        bare_codes = BareCodeReport(context, ingest.held, relations)
+        bare_codes = BareCodeReport(context, ingest.held, policies)
         self.questions = QuestionService(context, settings, entries, ingest.held, bare_codes, choices)
         self.exports = BulkImporter(ehr, system, data_keys, index, statements, intake, pulls, merges, inventories)
         self._connect_feed(home, config, context, ingest)
@@ -252,6 +252,7 @@ class EhrConnector:
             self.unassigned,
             self.moved_visits,
             self._held,
+            self._policies,
         )
         self.matches = MatchedChartFinder(context, index, self.pulls.triggers, self.named_matches)
         gaps.awaited = self.matches.awaited_hospitals

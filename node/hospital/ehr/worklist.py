@@ -66,7 +66,7 @@ from node.hospital.people.received_notices import ReceivedNotice
 from node.hospital.people.unclaimed import OBJECTED
 from node.hospital.records.corrections.checks import name_scan
 from node.hospital.records.labels.sensitive import current_records
-from node.hospital.records.release.policy_factory import hides_topic
+from node.hospital.records.release.policy_factory import ReleasePolicyFactory
 from node.hospital.records.store.doubts import SCAN
 from node.hospital.records.store.held_records import HeldRecords
 from node.ledger.contracts.entries import CUSTODIANS, is_member_or_successor, member_and_predecessors
@@ -198,6 +198,7 @@ class IdentityReviewWorklist:
         unassigned: UnassignedRecords,
         moved_visits: MovedVisits,
         held: HeldRecords,
+        policies: ReleasePolicyFactory,
     ) -> None:
         self._context = context
         self._index = index
@@ -214,6 +215,7 @@ class IdentityReviewWorklist:
         self._unassigned = unassigned
         self._moved_visits = moved_visits
         self._held = held
+        self._policies = policies
 
     async def show_tasks(self, chart: bytes | None = None) -> Worklist:
         """Return the open tasks; or all links of a ``chart``, whose decided ones can be undone.
@@ -536,7 +538,7 @@ class IdentityReviewWorklist:
         state = self._context.state
         names = member_and_predecessors(self._context.member, state)
         for chart in self._held.doubts.charts_with(SCAN):
-            if hides_topic(state, chart, self._index.person_of(chart).restricting):
+            if self._policies.withholds_unreadable(chart):
                 own = (each for each, entry in current_records(state, chart) if entry.custodian in names)
                 scans = (each for each in own if SCAN in self._held.doubts_about(each))
                 if records := (*map(IdKind.RECORD.id, scans),):

@@ -15,11 +15,12 @@ import { factsOf } from './record_facts.js';
 import { entriesOf } from './summary/contents.js';
 import { isDerived, isFromMessage, isMessage, originalOf } from './summary/derived.js';
 import { finder, grouped, momentOf, unique } from './summary/entries.js';
-import { ask, doing, h, present, rows } from './view.js';
+import { ask, doing, h, present, rows, say, troubleWords } from './view.js';
 
 /** @typedef {Record<string, any>} RecordFile The class of record_list.js, which has no types. */
 
 const DEPTH_MAX = 24;
+const CLINICIANS = ['physician', 'nurse', 'midwife', 'paramedic'];
 /** @type {WeakMap<RecordFile, {count: number, byRecord: Map<string, import('./record_facts.js').Entry[]>, find: import('./record_facts.js').Find}>} */
 const READ = new WeakMap();
 
@@ -185,6 +186,35 @@ function originalButton(file, record, original) {
 }
 
 /**
+ * A browser shows no DICOM, so the images are saved for a viewer.
+ * @param {RecordFile} file
+ * @param {string} record The description of a study.
+ */
+function imagesButton(file, record) {
+  const { opened } = file.here;
+  const save = doing(async () => {
+    const newest = await openOriginal(file, originalOf({ resource: resourceShown(opened.get(record).content) }));
+    if (newest) saveRecord(newest, opened.get(newest));
+    else say(words('whole.originalClosed'), true);
+  });
+  return h('p', { class: 'row' }, h('button', { class: 'main images', onclick: save }, words('letter.saveImages')), words('letter.needsViewer'));
+}
+
+/**
+ * The place in which a clinician of a letter's hospital can say what its scan is about.
+ * @param {RecordFile} file
+ * @param {string} record
+ * @param {import('./letter/reading.js').Letter} letter
+ */
+function checkPlace({ here: { me }, listed }, record, { parts }) {
+  const isOwnClinician = CLINICIANS.includes(me.role) && listed.get(record).custodian === me.member;
+  if (!isOwnClinician || !parts.some(({ attachment, isOwnFile }) => attachment || isOwnFile)) return null;
+  const place = h('div', { class: 'scan-check' });
+  import('./letter/check.js').then(({ offerCheck }) => offerCheck(me, record, place)).catch((error) => place.append(troubleWords(error)));
+  return place;
+}
+
+/**
  * @param {RecordFile} file
  * @param {string} record
  * @param {boolean} isOpen
@@ -251,7 +281,8 @@ function openLetter(file, [record, ...copies], told) {
   const letter = readLetter(entriesIn(file, record), openEntries(file).find);
   const disputes = [record, ...copies].map((each) => file.listed.get(each).dispute).filter(Boolean).map((state) => words(`chart.dispute.${state}`));
   /** @param {import('./letter/reading.js').Part} part */
-  function drawOther({ facts, attachment }) {
+  function drawOther({ facts, attachment, isImages }) {
+    if (isImages) return imagesButton(file, record);
     if (facts) return factList(factsOf(facts, openEntries(file).find).facts);
     return h('div', { class: 'row' }, attachment ? [attachmentButton(record, attachment), attachment.title] : ownFileButton(record, opened.get(record)));
   }
@@ -261,7 +292,7 @@ function openLetter(file, [record, ...copies], told) {
     isOwn: file.patient === me.did,
     drawOther,
     above: hiddenCard(file, record),
-    below: recordFoot(file, record, copies),
+    below: present([checkPlace(file, record, letter), recordFoot(file, record, copies)]),
   });
 }
 

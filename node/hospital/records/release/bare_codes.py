@@ -3,10 +3,8 @@
 from collections import Counter
 
 from node.hospital.member.context import MemberContext
-from node.hospital.people.linked_charts import ChartRelationStore
-from node.hospital.people.person import person_of
 from node.hospital.records.labels.sensitive import current_records
-from node.hospital.records.release.policy_factory import hides_topic
+from node.hospital.records.release.policy_factory import ReleasePolicyFactory
 from node.hospital.records.store.doubts import SOME_CODE, unknown_codes_among
 from node.hospital.records.store.held_records import HeldRecords
 
@@ -15,12 +13,12 @@ REFRESH_EVERY_MS = 600_000
 
 
 class BareCodeReport:
-    """Finds these codes in the charts of patients who hide a topic, with the ``systems``. It names no patient."""
+    """Finds these codes in the charts of patients who withhold them, with the ``systems``. It names no patient."""
 
-    def __init__(self, context: MemberContext, held: HeldRecords, relations: ChartRelationStore) -> None:
+    def __init__(self, context: MemberContext, held: HeldRecords, policies: ReleasePolicyFactory) -> None:
         self._context = context
         self._held = held
-        self._relations = relations
+        self._policies = policies
         self._due_ms = 0
         self.patient_counts = Counter[str]()
         self.systems = dict[str, str]()
@@ -33,7 +31,7 @@ class BareCodeReport:
         doubts = self._held.doubts
         counts = Counter[str]()
         for chart in doubts.charts_with(SOME_CODE):
-            if hides_topic(state, chart, person_of(self._relations, state, chart).restricting):
+            if self._policies.withholds_unreadable(chart):
                 causes = set[str]().union(*(doubts.of_record(record) for record, _ in current_records(state, chart)))
                 systems = {code.upper(): system for system, code in unknown_codes_among(causes).values()}
                 counts.update(systems.keys())

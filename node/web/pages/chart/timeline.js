@@ -13,7 +13,7 @@ import { olderOf } from './sections.js';
 const YEARS = [Infinity, 5, 1];
 const CATEGORIES = ['note', 'document', 'procedure'];
 /** @type {Record<Kind, number>} The middle of each kind's row in a lane. */
-const ROWS = { stay: 11, visit: 11, operation: 28, procedure: 39, letter: 54 };
+const ROWS = { stay: 11, visit: 11, operation: 28, procedure: 39, letter: 54, image: 54 };
 
 /** @param {CareEvent} event */
 function datesOf({ start, end, goesOn }) {
@@ -30,7 +30,7 @@ function datesOf({ start, end, goesOn }) {
  */
 function shapeOf(kind, from, to, y = ROWS[kind]) {
   if (kind === 'stay') return svg`<line class="stay" x1="${from}%" x2="${to}%" y1=${y} y2=${y}></line>`;
-  const signs = { visit: 'M-1.5-6h3v12h-3z', operation: 'M0-7l7 7-7 7-7-7z', procedure: 'M0-4l4 4-4 4-4-4z', letter: 'M-4-6h5l3 3v9h-8z' };
+  const signs = { visit: 'M-1.5-6h3v12h-3z', operation: 'M0-7l7 7-7 7-7-7z', procedure: 'M0-4l4 4-4 4-4-4z', letter: 'M-4-6h5l3 3v9h-8z', image: 'M-6-4h12v9h-12z' };
   return svg`<svg x="${from}%" y=${y}><path class=${kind} d=${signs[kind]}></path></svg>`;
 }
 

@@ -10,7 +10,7 @@ import { readLayout } from '../../js/markup.js';
 import { blocksOfFile } from '../../js/note_text.js';
 import { words } from '../../words/words.js';
 import { attachedResource } from '../summary/contents.js';
-import { excerptOf, isDisputed, isMessage } from '../summary/derived.js';
+import { excerptOf, isDisputed, isImageStudy, isMessage } from '../summary/derived.js';
 import { alsoSentWords, isWithdrawn, list, momentOf, named, personName, statusWords, string, unique } from '../summary/entries.js';
 import { withAddendumMark, written } from '../summary/notes.js';
 
@@ -26,6 +26,7 @@ import { withAddendumMark, written } from '../summary/notes.js';
  * @property {Entry} [facts] An entry of a section that has no text.
  * @property {{ base64: string, type: string, title: string }} [attachment] A file that is no text.
  * @property {true} [isOwnFile] The record itself is such a file.
+ * @property {true} [isImages] The record describes the images in its original.
  * @property {string} [remark]
  */
 /** @typedef {{ title: string, moment: string, patient: { name: string, born: string }, authors: string[], warnings: string[], parts: Part[] }} Letter */
@@ -68,6 +69,7 @@ function sectionParts(holder, level, entryAt) {
 
 /** @type {(entry: Entry, title: string, entryAt: (reference: Fhir) => Entry | undefined) => Part[]} */
 function partsOf({ resource }, title, entryAt) {
+  if (isImageStudy({ resource })) return [{ isImages: true }];
   const body = [...sectionParts(resource, 1, entryAt), ...filesOf(resource).flatMap(fileParts)];
   // A generated narrative only repeats the resource.
   const narrative = body.length && resource.text?.status === 'generated' ? [] : readLayout(string(resource.text?.div));

@@ -15,6 +15,7 @@ import { asUnnamed } from './unnamed.js';
  * @property {string} record
  * @property {string} hospital
  * @property {Fhir | null} resource Null for a file that is neither FHIR nor CDA.
+ * @property {string[]} [versions] The ids of all its versions.
  * @property {string} [text] The content of a file of plain text.
  * @property {import('../../js/file_details.js').FileDetails} [details] Of a file that is neither FHIR, CDA nor HL7 v2.
  * @property {string[]} [unconverted] The FHIR types of a document's facts that did not all become records. Unknown if it was not converted.

@@ -40,6 +40,15 @@ export const isDerived = (resource) => Boolean(codeIn(list(resource.meta?.tag), 
 /** @type {(resource: Fhir) => boolean} */
 export const isFromMessage = (resource) => codeIn(list(resource.meta?.tag), 'derived') === 'hl7v2';
 
+/** @type {(entry: { resource: Fhir }) => boolean} It describes a study in a DICOM file, which is its original. */
+export const isImageStudy = ({ resource }) => codeIn(list(resource.meta?.tag), 'derived') === 'dicom';
+
+/** @type {(entries: Entry[]) => (entry: Entry) => boolean} Such a file stands in a chart only by the descriptions of its studies. */
+export function describedImageFiles(entries) {
+  const originals = new Set(entries.filter(isImageStudy).map(originalOf));
+  return ({ record, versions = [record] }) => versions.some((each) => originals.has(each));
+}
+
 /** @type {(entry: Entry) => string} A hospital may hold the documents of several senders. */
 export const senderOf = ({ hospital, resource }) => `${hospital}\n${codeIn(list(resource.meta?.tag), 'sender')}`;
 

@@ -2,7 +2,7 @@
 import { readable } from '../../js/fhir.js';
 import { words } from '../../words/words.js';
 import { visitWords, withVisitCancellations } from './cancellations.js';
-import { excerptOf, isMessage } from './derived.js';
+import { excerptOf, isImageStudy, isMessage } from './derived.js';
 import { finder, grouped, instant, isWithdrawn, list, named, statusWords, string, unique, unknownWords } from './entries.js';
 import { reasonsOf } from './last_stay.js';
 import { withAddendumMark, withoutEnvelopes } from './notes.js';
@@ -10,7 +10,7 @@ import { isOperation, isRoutine } from './procedures.js';
 import { dispositionOf, isUnclosedVisit, repeatedStays, stayClass } from './stays.js';
 
 /** @typedef {import('./contents.js').Entry} Entry */
-/** @typedef {'stay' | 'visit' | 'operation' | 'procedure' | 'letter'} Kind */
+/** @typedef {'stay' | 'visit' | 'operation' | 'procedure' | 'letter' | 'image'} Kind */
 /**
  * @typedef {object} CareEvent
  * @property {Kind} kind
@@ -39,6 +39,7 @@ function kindOf(entry, title) {
   const { type, resource } = entry;
   if (type === 'Encounter') return stayClass(resource) || resource.hospitalization ? 'stay' : 'visit';
   if (type === 'Procedure') return isOperation(title) ? 'operation' : isRoutine(title) ? null : 'procedure';
+  if (isImageStudy(entry)) return 'image';
   return LETTERS.includes(type) && !isMessage(entry) && !excerptOf(entry) ? 'letter' : null;
 }
 

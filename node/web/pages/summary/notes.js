@@ -2,7 +2,7 @@
 import { flatten } from '../../js/markup.js';
 import { blocksOfFile } from '../../js/note_text.js';
 import { words } from '../../words/words.js';
-import { isDisputed, isMessage } from './derived.js';
+import { describedImageFiles, isDisputed, isImageStudy, isMessage } from './derived.js';
 import { alike, byWhom, line, list, named, Section, string, TAG, unique } from './entries.js';
 import { sectionBlocks, sectionsOf } from './passages.js';
 
@@ -33,11 +33,12 @@ export function written(entry) {
   return { ...entry, blocks, text: flatten(blocks), fileType: string(files[0]?.contentType), title: withAddendumMark(title || words(isMessage(entry) ? 'chart.message' : 'chart.note'), resource) };
 }
 
-/** A DocumentReference that holds only a C-CDA is no letter of its own. */
+/** A DocumentReference that holds only a C-CDA is no letter of its own. Nor is a file whose images are described. */
 export function withoutEnvelopes(entries) {
   const withLetter = new Set(entries.filter(({ type }) => type === 'Composition').map(({ record }) => record));
   const isEnvelope = ({ content, docStatus }) => list(content).length === 1 && /xml|json|cda/i.test(list(content)[0]?.attachment?.contentType) && docStatus !== 'preliminary';
-  return entries.filter(({ record, resource }) => !(withLetter.has(record) && isEnvelope(resource)));
+  const isImageFile = describedImageFiles(entries);
+  return entries.filter((entry) => !(withLetter.has(entry.record) && isEnvelope(entry.resource)) && !isImageFile(entry));
 }
 
 export function notes(entries, find) {
@@ -53,7 +54,7 @@ export function notes(entries, find) {
       ...newest.details?.hasFailed && { date: words('chart.noFileDetails') },
       title, text, blocks: newest.blocks, attachedTo: resource, value: opening(text) === title || isMessage(newest) || resource.section ? '' : opening(text), stressed: unique([newest.outdatedNote, dispute]),
       notes: [dispute, byWhom(find, newest, resource.author, resource.performer, resource.assessor), resource.docStatus === 'preliminary' && words('chart.preliminary'),
-        newest.outdatedNote, !text && !newest.details && (fileType ? words('chart.file', { type: fileType }) : words('chart.noText'))],
+        newest.outdatedNote, isImageStudy(newest) ? words('timeline.kind.image') : !text && !newest.details && (fileType ? words('chart.file', { type: fileType }) : words('chart.noText'))],
     });
   }));
   return section.done();

@@ -15,7 +15,7 @@ import { alerts } from './alerts.js';
 import { allergies } from './allergies.js';
 import { withVisitCancellations } from './cancellations.js';
 import { entriesOf } from './contents.js';
-import { excerptOf, isConvertedMessage, isDerived, originalOf } from './derived.js';
+import { describedImageFiles, excerptOf, isConvertedMessage, isDerived, originalOf } from './derived.js';
 import { dayWords, finder, grouped, isWithdrawn, list, Section, string, unique } from './entries.js';
 import { describeStay } from './last_stay.js';
 import { missingListWords } from './medicine_lists.js';
@@ -77,9 +77,10 @@ export function summarise(records, now) {
   const letters = notes([...inSection('notes').filter(isNote), ...of('').filter((entry) => (entry.text || entry.details) && !isConvertedMessage(entry)),
     ...reports.filter((entry) => (isWithdrawn(entry) && !isFormerReport(entry)) || list(entry.resource.presentedForm).length)], find);
   sections.push(letters);
+  const isImageFile = describedImageFiles(all);
   const handled = new Set(sections.flatMap(({ lines, leftOut }) => [...lines, ...leftOut]).flatMap((each) => each.records));
   for (const entry of all.filter(({ record }) => !handled.has(record))) {
-    const [why] = isSource(entry) ? ['chart.left.sources'] : OTHERS.find(([, pattern]) => pattern.test(entry.type));
+    const [why] = isSource(entry) || isImageFile(entry) ? ['chart.left.sources'] : OTHERS.find(([, pattern]) => pattern.test(entry.type));
     others.leave(why, entry, why === 'chart.left.others' ? entry.type : '');
   }
   // Records of two people in one file are the worst that a summary can hide.
@@ -92,7 +93,7 @@ export function summarise(records, now) {
       const stay = stays.find((each) => isWanted(each) && !Number.isNaN(each.at));
       return stay && describeStay(stay, { entries: all, medicines: allMedicines.filter((entry) => !isWithdrawn(entry)), notes: letters.lines, find });
     },
-    documents: [...grouped(all.filter((entry) => DOCUMENTS.test(entry.type) && !isWithdrawn(entry) && !isSource(entry)), ({ record }) => record).values()].map(([first]) => first),
+    documents: [...grouped(all.filter((entry) => DOCUMENTS.test(entry.type) && !isWithdrawn(entry) && !isSource(entry) && !isImageFile(entry)), ({ record }) => record).values()].map(([first]) => first),
     sections: [...sections, others.done()].map((each) => ({ ...each, isUnknown: LIST_SECTIONS.includes(each.id) && !each.lines.length }))
       .filter(({ lines, narratives, leftOut, isUnknown }) => lines.length || narratives?.length || leftOut.length || isUnknown),
   };
