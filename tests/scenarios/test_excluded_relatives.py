@@ -93,6 +93,7 @@ def test_a_relative_sees_that_something_is_hidden_and_what_is_left(family: Famil
     assert "may be hidden from you" in run("audit", "patient", "vera", *at).stderr
     listed = family.network.ask("record", "list", "--patient", "vera", *at)
     assert [each["record"] for each in listed["records"]] == [family.visible]
+    assert "You act for the patient" in run("record", "list", "--patient", "vera", *at).stderr
 
 
 @pytest.mark.parametrize("command", ["record list --patient vera", "audit patient vera --looks"])
