@@ -43,7 +43,7 @@ const TYPE_AND_ID = /(?:^|\/)([A-Z][A-Za-z]+\/[\w.-]+)(?:\/_history\/.*)?$/;
 const MEDIA_TYPES = [
   [/^%PDF-/, 'application/pdf'], [/^\x89PNG/, 'image/png'], [/^\xff\xd8\xff/, 'image/jpeg'], [/^[^]{128}DICM/, 'application/dicom'],
   [/^\{\\rtf/, 'application/rtf'], [/^(MSH|FHS|BHS)\W/, 'x-application/hl7-v2+er7'],
-  [/^(\xef\xbb\xbf)?\s*<(!doctype )?html/i, 'text/html'], [/^(\xef\xbb\xbf)?\s*</, 'application/xml'], [/^[^\0-\x08\x0e-\x1f]+$/, 'text/plain'],
+  [/^(\xef\xbb\xbf)?\s*<(!doctype )?html/i, 'text/html'], [/^(\xef\xbb\xbf)?\s*</, 'application/xml'], [/^[\s\x20-\xff]+$/, 'text/plain'],
 ];
 
 /** @type {(content: Uint8Array) => string} */
