@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple, get_args
 
-from node.formats.fhir.consent_forms import Question
 from node.hospital.ehr.rehearsal.privacy import PersonalWords
 from node.hospital.ehr.rehearsal.report import NOT_SHOWN, Finding, OpenSetting, Topic
 
@@ -28,7 +27,6 @@ class Sighting(NamedTuple):
         effect: what the node would do, in its own words.
         detail: says more, and may quote the sender.
         table: the setting in which the operator should name it; empty if nothing is open.
-        question: what the node would ask the privacy officer without that setting.
     """
 
     topic: Topic
@@ -37,7 +35,6 @@ class Sighting(NamedTuple):
     effect: str
     detail: str = ""
     table: str = ""
-    question: Question | None = None
 
 
 @dataclass(slots=True)
@@ -84,10 +81,6 @@ class FindingCounter:
             for (topic, name, value, effect), each in merged.items()
         ]
         return sorted(found, key=lambda each: (get_args(Topic).index(each.topic), -each.count, each.name, each.value))
-
-    def count_questions(self) -> int:
-        """Count the questions that the node would ask."""
-        return len({sighting.question for sighting in self._counts} - {None})
 
     def open_settings(self) -> list[OpenSetting]:
         """Return the entries that the settings lack, as far as their names may be shown."""

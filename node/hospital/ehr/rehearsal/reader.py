@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from node.formats.analysis.classification import classify_resource
 from node.formats.analysis.identity_keys import to_relative_reference, without_version
 from node.formats.conversion.settings import ConversionSettings
-from node.formats.fhir.consent_forms import STEPS
+from node.formats.fhir.consent_forms import STEPS, Question
 from node.formats.fhir.elements import FhirError, objects_at, texts_at
 from node.formats.fhir.mrn import normalise_mrn
 from node.formats.fhir.patient_matching import patient_security_labels, subject_references_of
@@ -74,6 +74,7 @@ class Rehearsal:
         self._unreadable_bytes = defaultdict[str, Counter[int]](Counter)
         self._unread = dict[str, UnreadFiles]()
         self._totals = Counter[str]()
+        self._questions = set[Question | None]()
 
     def read(self, sample: Sample, file_number: int) -> None:
         """Count one message or resource."""
@@ -99,7 +100,7 @@ class Rehearsal:
             resources=self._totals["resources"],
             unusable=self._totals["unusable"],
             steps={step: steps[step] for step in STEPS},
-            questions=self._counter.count_questions(),
+            questions=len(self._questions - {None}),
             tasks=sum(each.count_tasks() for each in self._restricted.values()),
             findings=self._counter.findings(),
             unread=[*self._unread.values()],
@@ -127,6 +128,8 @@ class Rehearsal:
     def _count(self, found: Iterable[Sighting], patient: int) -> None:
         for sighting in found:
             self._counter.add(sighting, patient)
+            if sighting.table == "confidentiality_codes":
+                self._questions.add(Question("confidentiality", sighting.names[0]))
 
     def _take(self, statements: Sequence[Statement], source: Source, patient: int) -> None:
         if statements and patient != NO_PATIENT:
@@ -178,8 +181,10 @@ class Rehearsal:
         """What a parked message says is listed too, so that one rehearsal finds all settings."""
         assert isinstance(statement, SharingChoice | Protection), "a message restricts only by forms and flags"
         if isinstance(statement, SharingChoice):
+            self._questions.add(statement.choice.open_question)
             sighting = sightings.sight_form(statement.choice, self._scale)
         else:
+            self._questions.add(self._scale.question_of_flag(statement.mark) if statement.restricts else None)
             sighting = sightings.sight_flag(statement, self._scale)
         return sighting if is_counting else sighting._replace(effect=sightings.WAITS)
 
@@ -229,7 +234,7 @@ class Rehearsal:
             self._take([Protection(*each) for each in protection_flags_from_ehr([resource]).items()], EHR, patient)
         elif kind == "Consent":
             if choice := choice_in_consent(resource, self._today, self._scale.forms):
-                self._counter.add(sightings.sight_form(choice, self._scale), patient)
+                self._counter.add(self._sight(SharingChoice(choice), is_counting=True), patient)
                 self._take([SharingChoice(choice)], EHR, patient)
         else:
             found = classify_resource(resource, None, MAXYEAR)

@@ -8,7 +8,7 @@ from typing import Any
 from node.formats.analysis.classification import Classification, classify_resource
 from node.formats.conversion.facts import Conversion
 from node.formats.conversion.settings import ConversionSettings
-from node.formats.fhir.consent_forms import Question, field_and_value_of
+from node.formats.fhir.consent_forms import field_and_value_of
 from node.formats.fhir.elements import objects_at, texts_at
 from node.formats.fhir.privacy_choices import TASK_READINGS, PrivacyChoice
 from node.hospital.ehr.questions.rules import HospitalScale
@@ -36,7 +36,7 @@ def sight_form(choice: PrivacyChoice, scale: HospitalScale) -> Sighting:
     if question is None:
         return Sighting("form", choice.form, choice.value, effect + "; task" * (choice.reading in TASK_READINGS))
     table = "consent_values" if question.kind == "status" else "consent_forms"
-    return Sighting("form", choice.form, choice.value, f"{effect}; question", table=table, question=question)
+    return Sighting("form", choice.form, choice.value, f"{effect}; question", table=table)
 
 
 def sight_flag(flag: Protection, scale: HospitalScale) -> Sighting:
@@ -44,9 +44,9 @@ def sight_flag(flag: Protection, scale: HospitalScale) -> Sighting:
     field, value = field_and_value_of(flag.mark)
     if not flag.restricts:
         return Sighting("flag", (field,), value if " " in flag.mark else "", "nothing; ends this flag")
-    if question := scale.question_of_flag(flag.mark):
+    if scale.question_of_flag(flag.mark):
         effect = f"{scale.step_of_flag(flag.mark)}; question"
-        return Sighting("flag", (field,), value, effect, table="consent_forms", question=question)
+        return Sighting("flag", (field,), value, effect, table="consent_forms")
     return Sighting("flag", (field,), value, scale.step_of_flag(flag.mark))
 
 
@@ -63,8 +63,7 @@ def sight_record(found: Classification, settings: ConversionSettings) -> Iterato
             yield Sighting("code", (code,), "confidentiality", f"label {label}")
         else:
             effect = "unknown; withheld from other hospitals' treatments"
-            question = Question("confidentiality", code)
-            yield Sighting("code", (code,), "confidentiality", effect, table="confidentiality_codes", question=question)
+            yield Sighting("code", (code,), "confidentiality", effect, table="confidentiality_codes")
     for system, code in found.bare_codes:
         yield _sight_named_code(system, code, settings) or Sighting(
             "code", (code,), system, "unknown; withheld if she hides any topic", table="sensitive_tests"

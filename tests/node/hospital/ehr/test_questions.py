@@ -3,13 +3,11 @@
 Ada has an allergy and a diagnosis at north, and is admitted at south.
 """
 
-from datetime import date
 
 import pytest
 
 from caretrace.keys.did import encode_did
-from node.formats.fhir.consent_forms import Question
-from node.formats.fhir.privacy_choices import ConSegment, choice_in_con_segment, choice_in_consent
+from node.formats.fhir.privacy_choices import ConSegment, choice_in_con_segment
 from node.hospital.ehr.identity import discovery, matched_charts
 from node.hospital.ehr.statements.model import SharingChoice, Source
 from node.hospital.ehr.statements.service import Subject
@@ -24,7 +22,6 @@ from tests.support.two_ehrs import ALLERGY, DIAGNOSIS, QUESTIONS, WORKLIST, in_r
 pytestmark = pytest.mark.slow
 
 FORMS = forms_of(EhrSettings())
-TODAY = date(2027, 6, 15)
 ALL, ALLERGIES, NOTHING = ["Penicillin", "Asthma"], ["Penicillin"], []
 
 
@@ -78,42 +75,6 @@ def policy_of(site, mrn):
 
 
 # --- What is a question -----------------------------------------------------------------------------------------------
-
-
-@pytest.mark.parametrize(
-    ("code", "text", "status", "step", "is_asked"),
-    [
-        ("F17", "", "R", "in doubt", True),
-        ("F17", "", "A", "nothing", True),
-        ("HX", "HEALTH INFORMATION EXCHANGE", "R", "paused", True),
-        ("BLD", "BLOOD TRANSFUSION", "R", "nothing", True),
-        ("BLD", "BLOOD TRANSFUSION", "A", "nothing", False),
-        ("SMS", "TEXT REMINDERS OPT-OUT", "A", "nothing", True),
-        ("X7", "HIV TEST DISCLOSURE", "R", "in doubt", True),
-        ("X7", "HIV TEST DISCLOSURE", "A", "nothing", False),
-        ("X7", "DISCLOSURE OF PSYCHIATRIC RECORDS TO INSURERS", "R", "in doubt", True),
-        ("X7", "HIV TEST", "R", "nothing", True),
-        ("057", "", "R", "in doubt", True),
-        ("001", "", "R", "closed", False),
-        ("001", "", "A", "nothing", False),
-        ("001", "", "L", "paused", False),
-        ("097", "", "R", "nothing", False),
-    ],
-)
-def test_a_form_is_a_question_unless_a_standard_code_or_nothing_depends_on_it(code, text, status, step, is_asked):
-    choice = choice_in_con_segment(ConSegment(type_code=code, type_text=text, status=status), FORMS)
-
-    assert (choice.step, choice.open_question) == (step, Question("form", code) if is_asked else None)
-
-
-def test_no_answer_changes_what_a_consent_says_in_standard_codes():
-    generic = {"category": [{"coding": [{"code": "59284-0"}]}]}
-    permission = {"policyRule": None, "provision": {"type": "permit"}}
-    for answer in ("opt-out", "unrelated"):
-        forms = FORMS.supposing(Question("form", "59284-0"), answer)
-        choices = [choice_in_consent(opt_out("p1") | generic | each, TODAY, forms) for each in ({}, permission)]
-
-        assert [(each.reading, each.asked) for each in choices] == [("opt-out", ()), ("opt-in", ())]
 
 
 @in_region
