@@ -5,8 +5,8 @@ EHR keeps one choice: a Consent, or a type and form of CON segment. A *general* 
 
 * A choice can only restrict, or end such a restriction. Nothing here grants access.
 * The hospital's settings say what its forms and values mean. Otherwise the standard codes count.
-* A value that nobody has named is not "no opt-out". On a form about sharing it is ``undecided``: the desk reads it,
-  or the operator names it. So such a choice keeps its original, for ``read_again``, and so does a ``task``.
+* A value that nobody has named is not "no opt-out". On a form about sharing it is ``undecided``, until the desk or
+  the hospital says what it means. So such a choice keeps its original, for ``read_again``, like a ``task``.
 * A form that nobody has named counts by its words (``form_subjects``). A refusal of something unrelated does nothing.
   A refusal of sharing has the step ``paused``. One of an unknown subject is ``in doubt``, and so is a refused
   disclosure of a sensitive topic, whoever its audience seems to be.

@@ -105,7 +105,7 @@ export default {
   'worklist.kind.merged_opt_out': 'Der Widerspruch unter dieser zusammengeführten Nummer sperrt die Akte.',
   'worklist.kind.merged_protection': 'Der Schutz dieser zusammengeführten Nummer sperrt die Akte. Sobald das KIS ihn für die aktuelle Nummer beendet hat, können Sie ihn hier beenden.',
   'worklist.kind.stale_opt_out': 'Dieser Widerspruch sperrt weiter jede Weitergabe, aber das KIS zeigt ihn nicht mehr oder hat ihn eingeschränkt. Fragen Sie die Person. Lehnt sie weiter ab, erfassen Sie das neu, bevor Sie diesen beenden.',
-  'worklist.kind.unknown_choice': 'CareTrace weiß nicht, was dieses Formular bedeutet. Lesen Sie es im KIS, oder fragen Sie die Person. Ihre IT kann alle solchen Formulare auf einmal entscheiden.',
+  'worklist.kind.unknown_choice': 'CareTrace weiß nicht, was dieses Formular bedeutet. Lesen Sie es im KIS, oder fragen Sie die Person. Ihr Datenschutz kann alle solchen Formulare auf einmal entscheiden.',
   'worklist.kind.scan': 'CareTrace kann diese Scans nicht lesen, und sie enthalten vielleicht ein privates Thema. Deshalb erhalten andere Krankenhäuser und Angehörige sie nicht. Bitten Sie ärztliches oder pflegerisches Personal, jeden in der Akte zu öffnen und dort anzugeben, worum es geht.',
   'worklist.decision.done.unknown_choice': 'Es ist ein Widerspruch',
   'worklist.decision.end.unknown_choice': 'Es ist kein Widerspruch',

@@ -105,7 +105,7 @@ export default {
   'worklist.kind.merged_opt_out': 'The opt-out under this merged MRN closes the chart.',
   'worklist.kind.merged_protection': 'The protection of this merged MRN closes the chart. Once the EHR has ended it for the current MRN, you can end it here.',
   'worklist.kind.stale_opt_out': 'This opt-out still stops all sharing, but the EHR no longer shows it, or has limited it. Ask the patient. If she still refuses, record that again before you end this one.',
-  'worklist.kind.unknown_choice': 'CareTrace does not know what this consent form means. Read it in the EHR, or ask the patient. Your operator can decide all such forms at once.',
+  'worklist.kind.unknown_choice': 'CareTrace does not know what this consent form means. Read it in the EHR, or ask the patient. Your privacy officer can decide all such forms at once.',
   'worklist.kind.scan': 'CareTrace cannot read these scans, and they may have a topic that is private. So other hospitals and relatives do not get them. Ask one of your clinicians to open each in the chart, and to say there what it is about.',
   'worklist.decision.done.unknown_choice': 'It is an opt-out',
   'worklist.decision.end.unknown_choice': 'It is no opt-out',

@@ -3,7 +3,6 @@
 Ada has an allergy and a diagnosis at north, and is admitted at south.
 """
 
-
 import pytest
 
 from caretrace.keys.did import encode_did
