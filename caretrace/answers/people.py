@@ -16,6 +16,8 @@ class Delegation(Struct, kw_only=True):
     until: Time
     # The members that have attested a guardian; empty for a delegate whom the patient has chosen.
     attested_by: list[str] = []
+    # When a guardian was appointed. The patient's earlier exclusions of everybody bind them.
+    appointed: Omittable[Time] = UNSET
 
 
 class PendingRecovery(Struct, kw_only=True):

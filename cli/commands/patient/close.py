@@ -96,12 +96,18 @@ def close_chart_and_request_erasure(
     text = format_fields((fields | {"erasures": f"{count} asked for"}).items())
     # A guardian gets no list of charts, and another hospital's node may know of none.
     # Without any known chart, the gaps of the record list may still show that there is a linked one.
-    listed = [] if any(account) else list_records(session, did, **build_listing_auth_query(session, key, did)).gaps
-    gaps = [each for each in listed if each.cause == "linked"]
+    listed = None if any(account) else list_records(session, did, **build_listing_auth_query(session, key, did))
+    # A guardian's list lacks the records of a hospital that does not answer.
+    causes = ("linked", "unreachable") if listed and listed.is_withheld else ("linked",)
+    gaps = [each for each in (listed.gaps if listed else ()) if each.cause in causes]
     left = [*map(describe_uncovered, account.uncovered), *(each.words() for each in gaps)]
     notes = [f"not erased: {printable(each)}" for each in dict.fromkeys(left)]
     if any(each.status == "unclaimed" for each in account.uncovered):
         notes.append("once that chart's records are in your account, run this command again to erase them")
+    rest = "Another chart is not erased."
+    if any(each.cause == "unreachable" for each in gaps):
+        rest = "Some records are not erased."
+        notes.append("once that hospital answers, run this command again")
     signers = (key, *account.linked_keys, *(key for _ in account.activated))
     for signer, closed in zip(signers, (fields, *others), strict=True):
         command = f"caretrace consent end-exclusion {closed['exclusion']} --as {shlex.quote(signer.name)}"
@@ -112,7 +118,7 @@ def close_chart_and_request_erasure(
     fields |= {name: msgspec.to_builtins(each) for name, each in more.items() if each}
     sentence = f"Closed the file, and requested the erasure of {format_count(count, 'record')}."
     return CommandResult(fields, text, "\n".join(notes)).with_sentence(
-        f"{sentence} Another chart is not erased." if left else sentence,
+        f"{sentence} {rest}" if left else sentence,
         short_id(fields["exclusion"]),
         mark=StatusMark.WARNING if left else StatusMark.GOOD,
     )

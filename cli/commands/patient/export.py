@@ -306,6 +306,10 @@ class ChartExporter:
             if not self._is_here(records.known.get(record))
         ]
         shown = self._shown() if missing else {}
+        # A delegate's trail also names raw messages, and on the node's socket what is hidden from them.
+        unlisted = {each.record for each in missing} - shown.keys()
+        missing = [each for each in missing if each.record not in unlisted]
+        added = {record: line for record, line in added.items() if record not in unlisted}
         folder = self._folder / "records"
         reads = BatchRecordReader(self._session, self._key, folder.joinpath, _OWN_REQUEST)
         with Progress("fetched", "records") as progress:
@@ -319,10 +323,9 @@ class ChartExporter:
         return records.write()
 
     def _shown(self) -> dict[str, Json]:
-        """Return what the ledger says of each of the patient's records."""
-        listed = list_records(
-            self._session, self._patient, **build_listing_auth_query(self._session, self._key, self._patient)
-        )
+        """Return what the ledger says of each record that the signer can read."""
+        query = build_listing_auth_query(self._session, self._key, self._patient)
+        listed = list_records(self._session, self._patient, **query, for_reader=encode_did(self._key.did))
         return {convert_response(each, Record).record: each for each in listed.records}
 
     def _is_here(self, record: Json | None) -> bool:

@@ -123,7 +123,7 @@ class _ChartLister:
     def _list_chart(self, chart: str, **options: str) -> RecordListing:
         query = build_listing_auth_query(self._session, self._key, chart)
         wait_for_ehr_sync(self._session, chart, **query)
-        return list_records(self._session, chart, **query, **options)
+        return list_records(self._session, chart, **query, for_reader=encode_did(self._key.did), **options)
 
     def _list_permitted(self, chart: str) -> RecordListing:
         if self._purpose == CLAIM_PURPOSE:  # It needs no permission of the patient.

@@ -152,6 +152,7 @@ def _delegation(state: StateReader, patient: bytes, delegate: bytes, time_s: int
         scopes=list(entry.scopes),
         until=format_time_s(entry.until_s),
         attested_by=attested_by,
+        appointed=format_time_ms(entry.time_ms) if attested_by else UNSET,
     )
 
 

@@ -62,9 +62,22 @@ async function eraseAll(here) {
   const asked = new Map();
   for (;;) {
     const left = (await unerased(here)).filter(({ record }) => !asked.has(record));
-    if (!left.length) return [...asked.values()];
+    if (!left.length) break;
     await eraseRecords(here, left.map(({ record }) => record));
     for (const { record, present_custodian: hospital } of left) asked.set(record, hospital);
+  }
+  if (here.patient !== here.me.did) await requireAnswers(here);
+  return [...asked.values()];
+}
+
+/**
+ * A guardian's list lacks the records of a hospital that does not answer.
+ * @param {any} here
+ */
+async function requireAnswers({ me, patient }) {
+  const { withheld, incomplete = [] } = await get(me, '/v1/records', { patient, limit: 1 });
+  if (withheld && incomplete.some((/** @type {any} */ { cause }) => cause === 'unreachable')) {
+    throw new Trouble('custodian.unreachable', 'a hospital has not listed its records');
   }
 }
 

@@ -19,7 +19,7 @@ const CAUSES = new Map([['custodian.unreachable', 'unreachable'], ['record.damag
 /** A reader of the file must not take a corrected record for a valid one. */
 async function currentRecords({ me, patient }, { charts = [patient] }) {
   const lists = await Promise.all(charts.map(async (chart) =>
-    (await getAll(me, '/v1/records', { patient: chart }, 'records', 'before')).map((each) => ({ ...each, chart }))));
+    (await getAll(me, '/v1/records', { patient: chart, for_reader: me.did }, 'records', 'before')).map((each) => ({ ...each, chart }))));
   return lists.flat().filter((each) => each.newest === each.record && each.servable);
 }
 

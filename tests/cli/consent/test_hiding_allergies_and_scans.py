@@ -5,7 +5,7 @@ import shlex
 
 import pytest
 
-from tests.support.clinical_files import ccd, cda_allergy
+from tests.support.clinical_files import ccd, cda_allergy, hl7_message
 from tests.support.terminal import as_if_in_a_terminal
 
 pytestmark = pytest.mark.slow
@@ -107,3 +107,16 @@ def test_a_delegate_neither_gets_nor_tries_an_unchecked_scan_while_she_hides_a_t
     assert scan not in json.dumps(
         [each for each in ask(network, "audit patient pia --node north")["entries"] if "dora" in json.dumps(each)]
     )
+
+
+def test_a_delegates_exports_have_the_facts_of_a_message_and_not_the_message(network):
+    network.ask("key", "new", "dora", "--no-passphrase")
+    ask(network, "patient register --as dora --node north")
+    ask(network, "patient delegate --to dora --scope read --until 30d --as pia --node north")
+    add(network, "adt.hl7", hl7_message("ADT^A08", "NK1|1|Oak^Mary|MTH|7 Refuge Lane", "AL1|1|DA|^Latex"))
+
+    records = export(network, "dora --purpose FAMRQT --node north")
+    whole = ask(network, f"patient export --patient pia --as dora --out {network.folder / 'whole'} --node north")
+
+    assert ("Latex" in records, "Refuge Lane" in records) == (True, False)
+    assert (whole["records"], whole["missing"], whole["trail_complete"]) == (1, [], True)

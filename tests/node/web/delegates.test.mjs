@@ -123,3 +123,14 @@ test('a guardian whom an exclusion names is refused before the chart is closed',
   assert.match(document.getElementById('said').textContent, /you cannot have its records erased. Nothing was closed/);
   assert.deepEqual(sent, []);
 });
+
+test('an exclusion of everybody is said to bind only a guardian who was appointed after she signed it', async () => {
+  const { unboundDelegates } = await load('pages/sharing/companions.js');
+  const lists = ['practitioners', 'members', 'roles', 'care_teams', 'studies', 'purposes', 'actions', 'provisions'];
+  const rule = { provision: Object.fromEntries(lists.map((name) => [name, []])), delegate: null, time: '2026-03-02T12:00:00.000Z' };
+  const delegates = [{ delegate: 'son' }, { delegate: 'earlier', appointed: '2026-01-01T00:00:00.000Z' }, { delegate: 'later', appointed: '2026-06-01T00:00:00.000Z' }];
+  const list = { delegates, readingDelegates: ['son', 'earlier', 'later'], restrictionsOf: () => [] };
+
+  assert.deepEqual(unboundDelegates(list, [rule]), ['son', 'earlier']);
+  assert.deepEqual(unboundDelegates(list, [{ ...rule, delegate: 'earlier' }]), ['son', 'earlier', 'later']);
+});

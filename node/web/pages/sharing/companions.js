@@ -1,7 +1,8 @@
 // Lets an exclusion of everybody bind the patient's delegates too.
 //
-// Only an exclusion that names a delegate binds them. So one that names nobody gets a *companion*, which repeats it for
-// the delegates. A companion is recognised by its purposes, and ends when no exclusion needs it any more.
+// Only an exclusion that names a delegate binds them, unless they are a later guardian. So one that names nobody gets
+// a *companion*, which repeats it for the delegates.
+// A companion is recognised by its purposes, and ends when no exclusion needs it any more.
 // caretrace/client/companions.py does the same for the commands.
 import { isSameProvision, toSign } from '../../js/account.js';
 import { LETTERS, parseDid, rawId } from '../../js/bytes.js';
@@ -29,7 +30,13 @@ export const accompanies = (rule, main) => isCompanion(rule) && isAgainstEverybo
 
 /** @type {(list: import('./access_list.js').AccessList, rules: Rule[]) => string[]} The delegates who still read what these hide. */
 export const unboundDelegates = (list, rules) => list.readingDelegates
-  .filter((did) => !list.restrictionsOf(did).some((rule) => rules.some((main) => accompanies(rule, main))));
+  .filter((did) => !list.restrictionsOf(did).some((rule) => rules.some((main) => accompanies(rule, main))))
+  .filter((did) => !rules.some((rule) => bindsLaterGuardian(rule, list.delegates.find(({ delegate }) => delegate === did))));
+
+/** @type {(rule: any, guardian?: { delegate: string, appointed?: string }) => boolean} She could not name him yet. */
+const bindsLaterGuardian = ({ provision, delegate, time }, guardian) => Boolean(guardian?.appointed) && !delegate
+  && isAgainstEverybody(provision) && Date.parse(time) <= Date.parse(guardian?.appointed ?? '')
+  && !provision.provisions.some((/** @type {any} */ { practitioners }) => practitioners.includes(guardian?.delegate));
 
 /** @type {(rule: Rule, did: string) => boolean} */
 const names = ({ provision }, did) => provision.practitioners.includes(did);

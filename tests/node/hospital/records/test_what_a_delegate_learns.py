@@ -139,7 +139,7 @@ class Case(Family):
                 return await client.get(path, params=query, auth=By(DAD))
 
             page = (await get("/v1/records", patient=did)).json()
-            export = (await get("/v1/records", patient=did, export=True)).json()
+            export = (await get("/v1/records", patient=did, for_reader=encode_did(DAD.key))).json()
             kinds = (await get("/v1/records", patient=did, overview="counts")).json()["kinds"]
             overviews = [await get("/v1/records", patient=did, overview=each["category"]) for each in kinds]
             shown = {name: await get(f"/v1/records/{IdKind.RECORD.id(each)}") for name, each in self.records.items()}
@@ -198,7 +198,8 @@ async def later(case):
     return exclusions
 
 
-# ".": he reads it. "hidden": no output names it. "raw": only lists omit it. "gap": it is listed, and its read says why.
+# ".": he reads it. "hidden": no output names it. "raw": the lists for reading omit it.
+# "gap": it is listed, and its read says why.
 TABLE = """
 record        delegate excluded of_child of_teenager of_adult later
 at_east       .        .        .        .           .        .
@@ -227,8 +228,8 @@ def column(reader):
 def outputs(cells, *, gaps=()):
     known = {name for name, cell in cells.items() if cell != "hidden"}
     listed = {name for name in known if cells[name] != "raw"}
-    lists = dict.fromkeys(("list", "overview", "export"), listed)
-    return lists | {"trail": known, "one record": known, "gaps": [*gaps], "proof": known == cells.keys()}
+    lists = dict.fromkeys(("overview", "export"), listed) | dict.fromkeys(("list", "trail", "one record"), known)
+    return lists | {"gaps": [*gaps], "proof": known == cells.keys()}
 
 
 def wrong_cells(learned, expected):
