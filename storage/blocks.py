@@ -392,6 +392,10 @@ class LedgerIndexes:
         """Return the subjects whose typed id, without its letter, begins with these digits, in order."""
         return self._matching(TRAIL, _range(base32_digits, _BASE32), limit)
 
+    def subjects_between(self, low: int, high: int, limit: int) -> tuple[bytes, ...]:
+        """Return the subjects from one number to another, both included, in order."""
+        return self._matching(TRAIL, (low, high), limit)
+
     def _matching(self, area: bytes, bounds: tuple[int, int], limit: int) -> tuple[bytes, ...]:
         found: list[bytes] = []
         low, high = bounds

@@ -444,6 +444,10 @@ class Ledger:
         """Return the subjects whose typed id, without its letter, begins with these digits, in order."""
         return self._indexes.subjects_matching(base32_digits, limit)
 
+    def subjects_between(self, low: int, high: int, limit: int) -> tuple[bytes, ...]:
+        """Return the subjects from one number to another, both included, in order."""
+        return self._indexes.subjects_between(low, high, limit)
+
     def prove(self, key: bytes) -> tuple[bytes | None, StateProof, ChainHead]:
         """Return the value of a key, or None, its proof, and the head whose certificate covers the root."""
         with self._committing:

@@ -19,7 +19,7 @@ from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
 from caretrace.client.http import Json, convert_response, from_hex, response_field
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
-from caretrace.keys.did import encode_did, is_did, parse_did
+from caretrace.keys.did import encode_did, is_did, is_short_did, parse_did, shorten_did
 from caretrace.keys.keyfile import KeyFileMissingError
 from caretrace.operations.ledger import RESOLVE, STATE, TRANSACTION, OneKey, OneTransaction
 from caretrace.operations.members import MEMBER, OneMember
@@ -46,7 +46,7 @@ _PARAMETER = re.compile(r"\{(\w+)(?::path)?\}")
 
 
 def find_did(session: Session, name_or_did: str, *, by_whole_name: bool = True) -> str:
-    """Return the DID, as text, of a name in the wallet, of a DID, or of an MRN or a whole name at the node's hospital.
+    """Return the DID, as text, of a whole or short DID, a name in the wallet, or an MRN or whole name at the hospital.
 
     A whole name is unique only among the hospital's patients. Turn ``by_whole_name`` off for somebody who need not be
     one, such as a delegate: a stranger with that name would get the rights.
@@ -56,6 +56,8 @@ def find_did(session: Session, name_or_did: str, *, by_whole_name: bool = True) 
         DidError: a malformed DID.
     """
     session.refuse_other_network()
+    if is_short_did(name_or_did):
+        return _complete_did(session, name_or_did)
     member = None if is_did(name_or_did) else session.status.member
     # The hospital logs each search, so a mistyped name is not sent to it.
     may_be_mrn = member and _MRN.search(name_or_did) and not session.wallet.knows(name_or_did, member)
@@ -73,6 +75,22 @@ def find_did(session: Session, name_or_did: str, *, by_whole_name: bool = True) 
         detail = f"{error}; nor does {member} name a chart with this MRN"
         hint = "check the MRN. A patient without a chart gets one by: caretrace patient register --without-key MRN"
         raise CareTraceError(error.code, detail, exit_code=error.exit_code, hint=hint) from None
+
+
+def _complete_did(session: Session, short: str) -> str:
+    whole = "give the whole DID, which --json shows"
+    try:
+        found = session.node.get(RESOLVE.path(text=short), Matches).matches
+    except CareTraceError as error:
+        if error.exit_code is not Exit.UNREACHABLE:
+            error.hint = whole  # The node has pruned the person's blocks, or its release knows no short DIDs.
+        raise
+    # Attack: the node answers with somebody else, who then gets a consent.
+    did = choose_only(short, "people", {each: "a whole DID" for each in found if shorten_did(each) == short})
+    if did is None:
+        detail = f"this node shows you nobody with the DID {short}"
+        raise CareTraceError("identity.unknown", detail, exit_code=Exit.NOT_FOUND, hint=whole)
+    return encode_did(parse_did(did))
 
 
 def find_did_by_mrn(session: Session, mrn: str, by: str = "", *, may_be_held: bool = False) -> str | None:
@@ -158,9 +176,14 @@ def find_signing_key_for_patient(session: Session, patient: str) -> Key:
         CareTraceError: the wallet does not have the patient's key, and several others.
     """
     try:
-        return session.key(find_did(session, patient) if has_several_words(patient) else patient)
+        return session.key(find_did(session, patient) if _is_only_for_the_node(patient) else patient)
     except KeyFileMissingError:
         return session.only_key(None)
+
+
+def _is_only_for_the_node(typed: str) -> bool:
+    """Tell whether a wallet cannot know a person by this text, although it may have their key."""
+    return has_several_words(typed) or is_short_did(typed)
 
 
 def resolve_id_prefix(session: Session, kind: IdKind, text: str) -> str:
@@ -224,8 +247,8 @@ def find_signer_and_patient(
     session: Session, name_or_did: str | None, signer: str | None
 ) -> tuple[Key, str, bytes | None]:
     """Return the signing key, the patient's DID, and for a delegate the patient as the transaction must name them."""
-    if name_or_did and has_several_words(name_or_did):
-        name_or_did = find_did(session, name_or_did)  # The wallet knows the patient by another name.
+    if name_or_did and _is_only_for_the_node(name_or_did):
+        name_or_did = find_did(session, name_or_did)
     key = session.only_key(signer or name_or_did)
     # An empty name, as from an unset variable, must not turn a delegate's transaction into one about themselves.
     patient = encode_did(key.did) if name_or_did is None else find_did(session, name_or_did)

@@ -1,7 +1,7 @@
 """Finds what a printed name stands for. Each kind of name has one function, for all commands and the library.
 
 A *display name* is one that a hospital has given to itself or to its staff. No other hospital has checked it.
-Patients are found by ``lookup.find_did``.
+``lookup.find_did`` finds everybody by a DID or a name in the wallet, and patients by their names.
 
 * Names on the ledger and in the wallet come first. So no hospital can change what they mean.
 * Display names are compared whole. One that fits several is refused, with the choices.
@@ -35,12 +35,11 @@ from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, is_did
 from caretrace.operations.operation import NoQuestion
-from caretrace.operations.people import FIND_PHYSICIANS, PRACTITIONERS, STAFF, OfMember
+from caretrace.operations.people import FIND_PHYSICIANS, STAFF, OfMember
 from caretrace.operations.record import FILE_NAMES, RECORD, FileNamesQuestion, OneRecord
 from caretrace.operations.study import STUDIES
 from caretrace.protocol.ids import IdKind, kind_of_id
 
-_SHORT_DID = "did:.."
 _LAST_PART = re.compile(r"[,(]([^,()]+)\)?\s*$")
 
 
@@ -85,7 +84,7 @@ def list_member_names(session: Session) -> list[str]:
 
 
 def find_practitioner(session: Session, typed: str, *, of_any_member: bool = False) -> str:
-    """Return the DID for a DID or its end, for a name in the wallet, or for a display name at the node's member.
+    """Return the DID for a whole or short DID, for a name in the wallet, or for a display name at the node's member.
 
     With ``of_any_member``, other members' display names count too, as far as the session's view shows them.
 
@@ -115,7 +114,7 @@ def find_grantee(session: Session, typed: str) -> str:
         if person is None:
             return _from_wallet(session, typed, of_any_member=True)
         member = person.present_member or person.member
-        is_certain = member == session.status.member or typed.startswith(_SHORT_DID) or _member_at_end(session, typed)
+        is_certain = member == session.status.member or _member_at_end(session, typed)
     # Attack: a hospital calls its people "ben" and "bob", and waits for a patient who uses the wrong wallet.
     if not is_certain and not (has_several_words(typed) and session.feedback.is_seen):
         detail = f"the wallet has no key named {typed}, and only {member} calls somebody so"
@@ -141,13 +140,12 @@ def find_reader(session: Session, typed: str) -> str:
 
 
 def _is_did_or_key(session: Session, typed: str) -> bool:
-    return not typed.startswith(_SHORT_DID) and (is_did(typed) or session.wallet.knows(typed, session.status.member))
+    return is_did(typed) or session.wallet.knows(typed, session.status.member)
 
 
 def _find_by_printed_name(session: Session, typed: str, *, of_any_member: bool) -> Person | None:
     members = list_member_names(session) if of_any_member else [session.status.member]
-    with_name = _with_short_did if typed.startswith(_SHORT_DID) else _with_display_name
-    people = {person.did: person for person in with_name(session, members, typed)}
+    people = {person.did: person for person in _with_display_name(session, members, typed)}
     found = choose_only(typed, "practitioners", {did: _describe(person) for did, person in people.items()})
     return people[found] if found else None
 
@@ -169,12 +167,6 @@ def _fetch_staff_list(session: Session, member: str | None) -> StaffNames | None
         if not is_not_offered(error):
             raise
         return None
-
-
-def _with_short_did(session: Session, members: list[str], typed: str) -> Iterator[Person]:
-    for member in members:
-        enrolled = call_operation(session, PRACTITIONERS, OfMember(member))[0].practitioners
-        yield from (person for person in enrolled if session.wallet.shown(person.did) == typed)
 
 
 def _with_display_name(session: Session, members: list[str], typed: str) -> Iterator[Person]:

@@ -22,7 +22,7 @@ from typing import Any
 import msgspec
 
 from caretrace.client.errors import CareTraceError, Exit, converting_coded_errors, usage_error
-from caretrace.keys.did import DidError, encode_did, is_did, parse_did
+from caretrace.keys.did import DidError, encode_did, is_did, parse_did, shorten_did
 from caretrace.keys.keyfile import (
     KeyFile,
     KeyFileDamagedError,
@@ -275,10 +275,10 @@ class Wallet:
         return known | {encode_did(key.did): key.name for key in self.keys()}
 
     def shown(self, did: str) -> str:
-        """Return the wallet's name for a DID, else the end of the DID, which is enough to distinguish two."""
+        """Return the wallet's name for a DID, else its short form, which commands accept."""
         if did in self.names_by_did:
             return self.names_by_did[did]
-        return f"did:..{did[-8:]}" if is_did(did) else did
+        return shorten_did(did) if is_did(did) else did
 
     def named(self, fields: Mapping[str, Any]) -> dict[str, Any]:
         """Return the fields of a response for people, with names instead of known DIDs."""

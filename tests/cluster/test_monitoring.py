@@ -86,6 +86,6 @@ def test_the_help_desk_revokes_by_name_and_the_nodes_log_says_who_did(network: R
     network.ask("staff", "name", short_did, "Ana M. Costa", *desk)
     revoked = network.ask("practitioner", "revoke", "ana  m. costa", *desk)["practitioner"]
 
-    assert revoked.endswith(short_did.removeprefix("did:.."))
+    assert revoked.endswith(short_did[-6:])
     until(lambda: '"command": "practitioner revoke", "user": ' in network.log("south"))
     assert "Costa" not in network.log("south")

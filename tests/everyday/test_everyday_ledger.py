@@ -210,7 +210,7 @@ def test_an_auditor_without_keys_names_another_hospitals_physician(network: Runn
     ):
         expected = network.ask(*command, did, "--whole-ledger", *auditor)[field]
         assert expected
-        for typed in ("Dr Ben Osei", f"did:..{did[-8:]}"):
+        for typed in ("Dr Ben Osei", f"did:{did[12:16]}..{did[-6:]}"):
             assert network.ask(*command, typed, "--whole-ledger", *auditor)[field] == expected
     assert "add --whole-ledger" in network.run("audit", "practitioner", "Dr Ben Osei", *auditor).stderr
     assert "no names yet" not in network.run("staff", "list", "south", *auditor).stdout

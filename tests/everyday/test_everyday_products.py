@@ -92,7 +92,7 @@ def test_a_terminal_lists_the_patients_of_a_recall_by_their_mrn(network, tmp_pat
 
     for command in (f"lot {OF_LOT}", "implants --recalled"):
         assert "MRN M200" in on_screen(network, f"product {command} {as_operator}")
-    assert jon[-8:] in network.run(*f"product implants {as_operator}".split()).stdout
+    assert jon[-6:] in network.run(*f"product implants {as_operator}".split()).stdout
 
 
 def test_recalled_screws_come_back_from_the_theatre_and_go_to_their_manufacturer(network):

@@ -33,6 +33,7 @@ from caretrace.client.http import Json
 from caretrace.client.lookup import call_operation, find_did
 from caretrace.client.session import Session
 from caretrace.client.trail import period_query
+from caretrace.keys.did import is_short_did
 from caretrace.operations import officer as operations
 from caretrace.operations.access_log import OFFICERS_LOOKS
 from caretrace.operations.officer import LISTED_MAX, Verdict
@@ -197,7 +198,8 @@ def search_patients(session: Session, words: Sequence[str], born: str, by: str) 
 
 
 def _one_patient(session: Session, text: str, by: str) -> tuple[answers.KnownPatient, Json]:
-    matches, fields = _ask(session, operations.PATIENTS, by, text=text)
+    whole = find_did(session, text) if is_short_did(text) else text
+    matches, fields = _ask(session, operations.PATIENTS, by, text=whole)
     found = matches.patients
     if not found:
         raise CareTraceError(
@@ -323,7 +325,12 @@ def _accounts(session: Session, people: Iterable[str], by: str) -> list[str]:
     """Return the keys of the accounts that each text matches. An ambiguous name is an error."""
     keys = []
     for text in people:
-        found = _ask(session, operations.ACCOUNTS, by, text=text)[0].accounts or _in_wallet(session, text, by)
+        found = [] if is_short_did(text) else _ask(session, operations.ACCOUNTS, by, text=text)[0].accounts
+        if not found and (is_short_did(text) or session.wallet.knows(text, session.status.member)):
+            found = _ask(session, operations.ACCOUNTS, by, text=find_did(session, text))[0].accounts
+        if not found:
+            detail = f"neither the access log, the staff list nor the wallet knows a member of staff {text!r}"
+            raise CareTraceError("account.not_found", detail, exit_code=Exit.NOT_FOUND)
         names = {frozenset(name_tokens(each.name)) for each in found}
         # Accounts count as one person's only if they have the same name, and each is in another log source.
         if len(names) > 1 or len({each.source for each in found}) < len(found):
@@ -331,17 +338,6 @@ def _accounts(session: Session, people: Iterable[str], by: str) -> list[str]:
             raise usage_error(f"{text!r} matches several people", f"give one or more of these: {choices}")
         keys += [each.key for each in found]
     return keys
-
-
-def _in_wallet(session: Session, text: str, by: str) -> list[answers.StaffAccount]:
-    try:
-        found = _ask(session, operations.ACCOUNTS, by, text=find_did(session, text, by_whole_name=False))[0].accounts
-    except CareTraceError:
-        found = []  # It is no name in the wallet either, which the error below says.
-    if not found:
-        detail = f"neither the access log, the staff list nor the wallet knows a member of staff {text!r}"
-        raise CareTraceError("account.not_found", detail, exit_code=Exit.NOT_FOUND)
-    return found
 
 
 def _who(account: answers.StaffAccount) -> str:

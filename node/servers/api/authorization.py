@@ -396,10 +396,12 @@ def id_exists(state: StateReader, id_kind: IdKind, object_id: bytes) -> bool:
 
 
 def caller_may_see_id(request: Request, typed_id: str) -> bool:
-    """Tell whether the caller may know of a typed id or a transaction. The operator may know all."""
+    """Tell whether the caller may know of a typed id, a DID or a transaction. The operator may know all."""
     context: AuthorizationContext | None = request.scope.get("asked")
     if context is None:
         return True
+    if typed_id.startswith("did:"):
+        return may_look_up_person(replace(context, path={"did": typed_id}))
     thing = kind_of_id(typed_id)
     if thing is None:
         return _transaction(replace(context, path={"tx_id": typed_id}))

@@ -193,7 +193,7 @@ def test_a_name_means_the_keys_for_the_member_that_is_asked(tmp_path: Path) -> N
     assert wallet.did("pia", "south") == wallet.did("pia@south") == wallet.did("pia@south", "north") == at_south
     assert wallet.key(encode_did(at_south)).name == "pia@south"
     assert wallet.shown(encode_did(at_south)) == "pia@south"
-    assert wallet.shown(STRANGER) == "did:..mDooWp".replace("mDooWp", STRANGER[-8:])
+    assert wallet.shown(STRANGER) == f"did:{STRANGER[12:16]}..{STRANGER[-6:]}"
 
 
 def test_a_name_that_nobody_has_is_not_found(tmp_path: Path) -> None:

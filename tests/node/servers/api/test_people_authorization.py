@@ -6,7 +6,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from caretrace.keys.did import encode_did
+from caretrace.keys.did import encode_did, shorten_did
 from caretrace.protocol.codec import typed_id
 from caretrace.protocol.consent import Exclude, Period
 from caretrace.protocol.emergency import OpenEmergency
@@ -85,6 +85,14 @@ async def test_that_there_is_a_record_is_told_to_those_alone_who_may_read_it(war
     )
     assert (await ward.ask(BEN, f"/v1/records/{ward.note}")).status_code == 403
     assert (await ward.ask(BEN, f"/v1/resolve/{ward.note[:12]}")).json()["matches"] == []
+
+
+async def test_a_patients_short_did_is_completed_for_a_practitioner_and_not_for_another_patient(ward: Ward) -> None:
+    did = encode_did(PIA.key)
+
+    found = [(await ward.ask(who, f"/v1/resolve/{shorten_did(did)}")).json()["matches"] for who in (BEN, PAT)]
+
+    assert found == [[did], []]
 
 
 async def test_an_emergency_about_some_records_tells_of_no_others(ward: Ward) -> None:
