@@ -50,7 +50,10 @@ class SubmittedActs(Struct, kw_only=True):
 
 
 class PackStep(Struct, kw_only=True):
-    """Something that happened to a pack. Shipments name their parties, if this member was one."""
+    """Something that happened to a pack. Shipments name their parties, if this member knows them.
+
+    A recall that was entered at this member has no ``transaction``, and the ``height`` 0.
+    """
 
     time: Time
     action: str
@@ -65,14 +68,32 @@ class PackStep(Struct, kw_only=True):
     from_: Omittable[str] = msgspec.field(default=UNSET, name="from")
     to: Omittable[str] = UNSET
     documents: Omittable[list[str]] = UNSET
+    level: Omittable[int] = UNSET
+    """The class of a recall."""
+    confirmed_by: Omittable[list[str]] = UNSET
+    """The parties of a shipment that have shown its terms to this regulator."""
+
+
+class TraceDispute(Struct, kw_only=True):
+    """A contradiction that a regulator has found in a pack's way.
+
+    ``false-terms``: the member's answer does not open the ledger's commitment. ``wrong-sender``: the terms name it as
+    the sender, but another member had the pack. ``not-confirmed``: it is a party, and its answer lacks the shipment.
+    """
+
+    member: str
+    shipment: Id
+    problem: Literal["false-terms", "wrong-sender", "not-confirmed"]
 
 
 class PackHistory(Struct, kw_only=True):
-    """What happened to a pack, oldest first."""
+    """What happened to a pack, oldest first. Only a regulator's has the ``silent`` members, and ``disputes``."""
 
     gtin: str
     serial: str
     history: list[PackStep]
+    silent: Omittable[list[str]] = UNSET
+    disputes: Omittable[list[TraceDispute]] = UNSET
 
 
 class Gs1Verification(Struct, kw_only=True, rename="camel"):

@@ -11,11 +11,12 @@ from caretrace.operations.operation import Endpoint, NoQuestion, Operation
 from caretrace.protocol.product import Level, RecallReason
 
 
-class OnePack(Struct, frozen=True):
-    """A pack with a serial number."""
+class OnePack(Struct, frozen=True, omit_defaults=True):
+    """A pack with a serial number. With ``as_holder``, a regulator gets only what it knows from having had the pack."""
 
     gtin: str
     serial: str
+    as_holder: bool = False
 
 
 class OneProduct(Struct, frozen=True):

@@ -31,6 +31,7 @@ def test_a_pharmacist_gets_the_telephone_number_for_a_published_recall_also_afte
         assert pc.see("#recalls").count("Valsartan") == 1
         take_notes_and_save_the_list(pc, tmp_path)
         receive_four_of_five_packs(pc, pilot)
+        report_an_invented_serial_number(pc, pilot)
 
         restore_north(pilot, tmp_path)
         pc.forget_logins()
@@ -118,6 +119,18 @@ def receive_four_of_five_packs(pc, pilot):
     pc.press(".shipment button", "Report missing")
     pc.press(".shipment .grave")
     pc.see(".shipment", "1 in quarantine")
+
+
+def report_an_invented_serial_number(pc, pilot):
+    pc.press(".pharmacy nav a[href='#counter']")
+    pc.write("#find-recipient [name=text]", f"N0000{ENTER}")
+    pc.see("#said", "no recall will name")
+    pc.write("#scan", f"(01){GTIN}(21)9999{ENTER}")
+    pc.see("#verdict.red", "Nobody has made")
+    pc.press("#report-suspect")
+    pc.see("#suspect-said", "Reported to West")
+    (code,) = Trade(pilot).do("west", "cases")["suspect"]
+    assert (code["serial"], code["reports"][0]["member"]) == ("9999", "north")
 
 
 def restore_north(pilot, folder):

@@ -56,6 +56,7 @@ def test_a_lot_goes_from_its_maker_to_the_bedside_and_no_copy_does(story: Story,
     find_the_copy(story)
     take_back(story)
     recall(story)
+    oversee(story)
 
 
 def make_and_sell(story: Story) -> None:
@@ -134,7 +135,7 @@ def take_back(story: Story) -> None:
     paper = story.do("west", "statement", *pack(SERIALS[0]))
     assert (paper["information"]["lot"], paper["information"]["maker"]) == (LOT, "north")
     assert [(step["from"], step["to"]) for step in paper["history"]] == [("north", "south"), ("south", "west")]
-    assert story.refused("east", "trace", *pack(SERIALS[0])) == "product.not_holder"
+    assert story.refused("west", "trace", *pack(SERIALS[-1])) == "product.not_holder"
     found = story.do("north", "events", "--where", f"MATCH_anyEPC={PALLET}")
     events = found["epcisBody"]["queryResults"]["resultsBody"]["eventList"]
     assert sorted(event["bizStep"] for event in events) == ["packing", "shipping"]
@@ -156,3 +157,22 @@ def recall(story: Story) -> None:
     pia = story.network.ask("patient", "show", "pia", "--node", "west")["did"]
     assert story.do("west", *showing)["here"]["patients"] == [pia]
     assert story.do("south", *showing)["here"]["patients"] == []
+
+
+def oversee(story: Story) -> None:
+    # The ministry never had the pack, and gets its whole way, but neither the price nor the patient.
+    traced = story.do("east", "trace", *pack(SERIALS[0]))
+    shipments = [step["confirmed_by"] for step in traced["history"] if step["action"] == "shipped"]
+    assert (shipments, traced["silent"], traced["disputes"]) == ([["north", "south"], ["south", "west"]], [], [])
+    last = [(step["action"], step["member"]) for step in traced["history"][-2:]]
+    assert last == [("dispensed", "west"), ("recalled", "north")]
+    assert not any(secret in json.dumps(traced) for secret in ("12,000", "did:key"))
+
+    # The maker has heard of the copy, and hears of an invented number although its node is down.
+    story.network.kill("north")
+    receipt = story.do("west", "report", *pack("0000000X"))
+    assert (receipt["told"], receipt["silent"]) == (["east"], ["north"])
+    assert story.do("east", "trace", *pack(SERIALS[0]))["silent"] == ["north"]
+    story.network.start("north")
+    until(lambda: story.network.is_ready("north"))
+    until(lambda: [each["serial"] for each in story.do("north", "cases")["suspect"]] == ["0000000X", SERIALS[1]])

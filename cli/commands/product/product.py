@@ -53,7 +53,7 @@ _SECTIONS = {
         "shipments": "cli.commands.product.queries:list_shipments",
         "statement": "cli.commands.product.queries:write_dscsa_statement",
         "stock": "cli.commands.product.queries:list_stock",
-        "trace": "cli.commands.product.queries:show_pack_history",
+        "trace": "cli.commands.product.traces:show_pack_history",
         "uncommission": "cli.commands.product.operations:undo_commission",
         "undo": "cli.commands.product.operations:undo_dispense_or_decommission",
         "undo-recall": "cli.commands.product.recalls:undo_local_recall",

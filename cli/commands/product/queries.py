@@ -1,4 +1,4 @@
-"""The read-only commands of ``caretrace product``: verification, traces, stock, and DSCSA statements.
+"""The read-only commands of ``caretrace product``: verification, stock, and DSCSA statements.
 
 A *verdict* says whether a pack may be used. A dishonest node could call a counterfeit genuine, so ``verify`` checks the
 node's proof against the validators' signatures. The other commands show what the node says. A "case" in commands is a
@@ -44,12 +44,12 @@ from cli.commands.product.packs import (
 )
 from cli.commands.product.patients import fetch_patient_labels
 from cli.commands.product.suspect_packs import format_suspect_codes
+from cli.commands.product.traces import describe_unknown_parties
 from cli.layout import format_action_or_status, format_field_name, format_fields, format_table, short_id
 from cli.options import FILE, with_read_only_session
 from cli.summary import StatusMark, Summary, format_count, format_local_time
 
 _SERIALS_MAX = 3
-_STEPS = ("time", "action", "from", "to", "member", "sscc", "documents", "height")
 
 
 @click.command(
@@ -90,25 +90,6 @@ def verify_pack_authenticity(
             raise CareTraceError("product.no_series", "there is no proof for a pack that does not exist")
         out.write_bytes(proof)
     return answer
-
-
-@click.command(
-    "trace", cls=CliCommand, example="caretrace product trace --gtin 00614141123452 --serial 0042 --node pharmacy"
-)
-@single_pack_options
-@with_read_only_session
-def show_pack_history(session: Session, pack: PackIdentifier) -> CommandResult:
-    """Show the history of a pack up to now, or up to when it left this member."""
-    found, fields = call_operation(session, operations.TRACE, operations.OnePack(pack.gtin, pack.serial or ""))
-    steps = [
-        [each.time, each.action, each.from_, each.to, each.member, each.sscc, each.documents, each.height]
-        for each in found.history
-    ]
-    brief = format_table(["TIME", "WHAT HAPPENED"], [[each.time, _format_step(each)] for each in found.history], "")
-    text = format_table([name.upper() for name in _STEPS], steps, "nothing is known")
-    return CommandResult(fields, text, _describe_unknown_parties(found.history)).with_sentence(
-        f"Pack {found.serial} of {found.gtin} has {format_count(len(steps), 'step')}.", body=brief, mark=None
-    )
 
 
 @click.command("stock", cls=CliCommand, example="caretrace product stock --node pharmacy")
@@ -195,31 +176,6 @@ def show_lot(session: Session, gtin: str, lot: str) -> CommandResult:
     if found.reports_go_to and not found.holders:
         note = f"No holder has reported here. Members report their packs to {', '.join(found.reports_go_to)}."
     return CommandResult(fields, format_fields(fields.items()), note).with_summary(lambda: _lot_summary(session, found))
-
-
-_AT_CONTAINER = {"packed": "into", "unpacked": "from", "dispensed": "from"}
-
-
-def _describe_unknown_parties(steps: list[answers.PackStep]) -> str:
-    """Warn of shipments whose terms this member lacks. The ledger has each shipment, but not its parties."""
-    count = sum(step.action == "shipped" and not step.from_ for step in steps)
-    if not count:
-        return ""
-    unknown = f"the parties and documents of {format_count(count, 'shipment')} are not known here"
-    return f"The history is incomplete: {unknown}. Ask the supplier."
-
-
-def _format_step(step: answers.PackStep) -> str:
-    parts = {
-        "by": step.member,
-        "from": step.from_,
-        "to": step.to,
-        f"{_AT_CONTAINER.get(step.action, 'with')} container": step.sscc,
-        "under": ", ".join(step.documents or ()),
-    }
-    action = "found illegitimate" if step.action == "illegitimate" else step.action
-    words = " ".join([action, *(f"{word} {value}" for word, value in parts.items() if value)])
-    return f"{words}; it came back" if step.came_back else words
 
 
 def _lot_here(session: Session, here: answers.LotHere, *, is_counted: bool) -> str:
@@ -575,7 +531,8 @@ def write_dscsa_statement(
     if bad := next((member for member, sign, _ in pairs if not sign), None):
         raise usage_error(f"--address {bad!r} must begin with MEMBER=", "--address 'MEMBER=NAME, STREET, CITY'")
     shown = session.node.get(pack.path, answers.PackVerdict, proof=False, exp=pack.expiry)
-    steps = call_operation(session, operations.TRACE, operations.OnePack(pack.gtin, pack.serial or ""))[0].history
+    asked = operations.OnePack(pack.gtin, pack.serial or "", as_holder=True)
+    steps = call_operation(session, operations.TRACE, asked)[0].history
     if shown.verdict == "not-here":  # This member has sold it, which casts no doubt on the pack.
         shown = session.node.get(pack.path, answers.PackVerdict, proof=False, exp=pack.expiry, in_hand="false")
     # Goods that were sent back, or not accepted in time, have not changed hands.
@@ -625,7 +582,7 @@ def _statement_text(information: Json, transfers: list[answers.PackStep]) -> str
             format_fields((format_field_name(name), value) for name, value in information.items() if value != {}),
             "\nTRANSACTION HISTORY",
             format_table(["TIME", "FROM", "TO", "DOCUMENTS"], rows, "never changed hands"),
-            *filter(None, [_describe_unknown_parties(transfers)]),
+            *filter(None, [describe_unknown_parties(transfers)]),
             f"\nTRANSACTION STATEMENT\n{_GS1_STATEMENT['legalNotice']}",
             "The entity that transfers ownership of this product",
             ";\n".join(f"({letter}) {line}" for letter, line in zip("ABCDEFG", _SELLER_STATES, strict=True)) + ".",

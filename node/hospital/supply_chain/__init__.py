@@ -23,6 +23,7 @@ names it: its series and its number in it. A *holding* is loose stock, a contain
 | ``verification`` | verifies a pack |
 | ``suspect_packs`` | reports a pack that may be a fake to its manufacturer and the regulators |
 | ``tracing``, ``sales`` | traces a pack's chain of custody, and finds to whom this member has sold packs |
+| ``regulator_trace`` | asks all members for a pack's shipments as a regulator, and checks their answers |
 | ``inventory`` | lists stock, shipments, recalls and quarantines |
 | ``arrivals`` | lists what a pharmacy can receive and unpack |
 | ``recall_work``, ``recall_notes`` | lists what a pharmacy must do about recalls, and stores its notes on that |

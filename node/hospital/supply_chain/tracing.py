@@ -7,7 +7,8 @@ until it reaches the commission. That chain is the pack's *way*. A closed contai
 other holdings, and an *answer* is the receipt or refusal of a shipment.
 
 A step's ``place`` is its block height and index, which order the steps. The ledger does not name the parties of a
-shipment. They come from this member's stock store, so only a member that has had a pack can trace it.
+shipment. They come from this member's stock store, so only a member that has had a pack can trace it. A regulator
+follows the pack forwards to its last holding first, and asks the members for the parties (``regulator_trace``).
 
 Example: a pharmacy has a pack from an opened case. The case's trail shows its shipment, which was received, and its
 unpacking. The transaction that packed the case names the maker's first holding, which the commission created.
@@ -18,12 +19,16 @@ from itertools import takewhile
 from typing import Any, NamedTuple
 
 from caretrace.answers.product import CustodyStep, PackStep
+from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.product import (
     Goods,
     GoodsPacked,
     GoodsShipped,
     GoodsUnpacked,
+    LotRecalled,
+    Part,
     QuarantineResolved,
+    Recall,
     ShipmentAnswered,
     ShipmentSplit,
     UnitDispensed,
@@ -36,17 +41,20 @@ from caretrace.protocol.product import (
     unit_id,
 )
 from caretrace.protocol.product_state import (
+    HOLDINGS,
     QUARANTINES,
     UNITS,
     holds,
 )
-from caretrace.protocol.transaction import decode_transaction
+from caretrace.protocol.transaction import decode_transaction, derived_id
+from node.hospital.member.context import MemberContext
+from node.hospital.supply_chain.local_recalls import LocalRecallStore
 from node.hospital.supply_chain.sales import SalesHistory
-from node.hospital.supply_chain.serials import LedgerUnitId
+from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore
+from node.hospital.supply_chain.shipment_terms import ShipmentParties, ShipmentTerms
 from node.hospital.supply_chain.stock import StockLocator, SupplyChainError
 from node.hospital.supply_chain.stock_store.store import StockStore
 from node.ledger.views.rendering import format_id, format_time_ms
-from storage.ledger import Ledger
 
 TRACED_EVENTS_MAX = 10_000
 # A place after all others.
@@ -76,6 +84,19 @@ def chain_of_custody(history: Iterable[PackStep]) -> list[CustodyStep]:
     return steps
 
 
+def opens_commitment(state: StateReader, shipment: bytes, terms: ShipmentTerms) -> bool:
+    """Tell whether these are the terms that the ledger has for a shipment."""
+    entry = HOLDINGS.get(state, shipment)
+    return entry is not None and entry.terms == terms.commitment()
+
+
+def name_parties(step: PackStep, parties: ShipmentParties) -> None:
+    """Add the sender, the receiver and the documents to a shipment's step."""
+    step.from_ = parties.sender
+    step.to = parties.receiver
+    step.documents = list(parties.documents)
+
+
 class PackTracer:
     """Follows one pack back to its maker, using the ledger's trails and the names in this member's stock store.
 
@@ -84,15 +105,26 @@ class PackTracer:
     place.
     """
 
-    def __init__(self, ledger: Ledger, stock_store: StockStore, stock: StockLocator, sales: SalesHistory) -> None:
+    def __init__(
+        self,
+        context: MemberContext,
+        stock_store: StockStore,
+        stock: StockLocator,
+        sales: SalesHistory,
+        serials: SerialListStore,
+        local_recalls: LocalRecallStore,
+    ) -> None:
         """Read events from the ledger, and names from the stock store."""
-        self._ledger = ledger
+        self._member = context.member
+        self._ledger = context.ledger
+        self._serials = serials
+        self._local_recalls = local_recalls
         self._stock_store = stock_store
         self._stock = stock
         self._sales = sales
 
     def of(self, unit: LedgerUnitId) -> list[PackStep]:
-        """Return what happened to a pack until now, or until it left this member, oldest first.
+        """Return what happened to a pack until now, or until it left this member, oldest first, and all its recalls.
 
         Raises:
             SupplyChainError: this member has never had it.
@@ -102,6 +134,65 @@ class PackTracer:
             found = [*self._own(unit), *self._way(unit, *last)]
         else:
             found = self._until_departure(unit)
+        history = []
+        for step, shown in self._history(unit, found, is_whole=last is not None):
+            if isinstance(step.event, GoodsShipped):
+                terms = self._stock_store.shipments.terms_of(step.event.holding)
+                # The terms of earlier shipments are only the supplier's word.
+                if terms and opens_commitment(self._ledger.state, step.event.holding, terms):
+                    name_parties(shown, terms.parties)
+            history.append(shown)
+        return sorted([*history, *self._entered_recalls(unit)], key=lambda each: each.time)
+
+    def on_ledger(self, unit: LedgerUnitId) -> tuple[list[PackStep], list[bytes]]:
+        """Return the whole history of any member's pack, without the parties of its shipments; and these shipments.
+
+        Raises:
+            HistoryIncompleteError: this node is still fetching the blocks that are needed.
+        """
+        series, _ = self._stock.series_and_lot(unit.series)
+        self._ledger.check_history(series.height)
+        holding, ending = self._last_of_anybody(unit, derived_id(series.transaction))
+        found = [*self._own(unit), *self._way(unit, holding, ending.place if ending else _END), *filter(None, [ending])]
+        history = self._history(unit, found, is_whole=True)
+        shipments = [step.event.holding for step, _ in history if isinstance(step.event, GoodsShipped)]
+        return [shown for _, shown in history], shipments
+
+    def _last_of_anybody(self, unit: LedgerUnitId, holding: bytes) -> tuple[bytes, _Step | None]:
+        """Follow a pack from its first holding. Return its last one, and the step that has ended its use."""
+        own = [*self._own(unit)]
+        # A pack that comes back into use gets a new holding, which the trail of its previous one does not name.
+        of_series = (step for place in self._ledger.trail(unit.series) for step in self._steps(place))
+        restored = (step for step in of_series if isinstance(step.event, UnitsRestored))
+        returns = [step for step in restored if holds(self._arguments(step.place).runs, unit.number)]
+        returns += (step for step in own if isinstance(step.event, UnitTakenBack))
+        if returns:
+            holding = max(returns, key=lambda step: step.place).event.holding
+        while (leaving := self._leaving(unit, holding)) is not None:
+            if isinstance(leaving.event, UnitsEnded | UnitDispensed):
+                return holding, leaving
+            holding = leaving.event.holding
+        return holding, None
+
+    def _leaving(self, unit: LedgerUnitId, holding: bytes) -> _Step | None:
+        """Return the step that took a pack out of a holding. There is at most one."""
+        for step in (step for place in self._ledger.trail(holding) for step in self._steps(place)):
+            if isinstance(step.event, UnitDispensed) and (step.event.series, step.event.number) == unit:
+                return step
+            if isinstance(step.event, UnitsEnded):
+                parts: tuple[Part, ...] = (self._arguments(step.place).part,)
+            elif isinstance(step.event, GoodsPacked | GoodsShipped | ShipmentSplit):
+                parts = self._goods(step.place).parts
+            else:
+                continue
+            if any(
+                (each.holding, each.series) == (holding, unit.series) and holds(each.runs, unit.number)
+                for each in parts
+            ):
+                return step
+        return None
+
+    def _history(self, unit: LedgerUnitId, found: list[_Step], *, is_whole: bool) -> list[tuple[_Step, PackStep]]:
         steps = {step.place: step for step in found}
         way = [steps[place] for place in sorted(steps)]
         answers: dict[bytes, _ShipmentAnswer] = {
@@ -109,8 +200,39 @@ class PackTracer:
         }
         splits = (step.event for step in way if isinstance(step.event, ShipmentSplit))
         answers |= {event.sources[0]: event for event in splits}
-        way += self._quarantines(unit, _END if last else way[-1].place)
-        return [self._shown(step, answers) for step in sorted(way, key=lambda step: step.place)]
+        way += self._quarantines(unit, _END if is_whole else way[-1].place)
+        way += self._recalls(unit)
+        return [(step, self._shown(step, answers)) for step in sorted(way, key=lambda step: step.place)]
+
+    def _recalls(self, unit: LedgerUnitId) -> Iterator[_Step]:
+        """Yield the ledger's recalls of the unit, also those that have reached its lot from another one."""
+        series, _ = self._stock.series_and_lot(unit.series)
+        for place in sorted({*self._ledger.trail(series.lot), *self._ledger.trail(unit.series)}):
+            for event in self._ledger.outcome(*place).events:
+                if not isinstance(event, LotRecalled):
+                    continue
+                if event.series == unit.series:
+                    # Unless it is a recall of single packs, a corrected lot number has brought it to the whole series.
+                    payload = self._arguments(place)
+                    if not isinstance(payload, Recall) or holds(payload.runs, unit.number):
+                        yield _Step(place, event)
+                elif event.series is None and event.lot_id == series.lot:
+                    yield _Step(place, event)
+
+    def _entered_recalls(self, unit: LedgerUnitId) -> Iterator[PackStep]:
+        _, lot = self._stock.series_and_lot(unit.series)
+        for each in self._local_recalls.of_product(lot.gtin):
+            if each.has_lot(lot.lot) and each.names(self._serials.printed(unit)) == "recalled":
+                yield PackStep(
+                    time=format_time_ms(each.time_ms),
+                    action="recalled",
+                    holding=None,
+                    transaction="",
+                    height=0,
+                    member=self._member,
+                    documents=[each.reference],
+                    level=each.level,
+                )
 
     def _quarantines(self, unit: LedgerUnitId, end: _Position) -> Iterator[_Step]:
         """Yield the unit's quarantines and their findings before ``end``."""
@@ -198,9 +320,12 @@ class PackTracer:
         if outcome.code == "ok":
             yield _Step(place, outcome.events[0])
 
-    def _goods(self, place: _Position) -> Goods:
+    def _arguments(self, place: _Position) -> Any:
         height, index = place
-        goods = decode_transaction(self._ledger.block(height).envelopes[index]).arguments.goods
+        return decode_transaction(self._ledger.block(height).envelopes[index]).arguments
+
+    def _goods(self, place: _Position) -> Goods:
+        goods = self._arguments(place).goods
         assert isinstance(goods, Goods), "only packing, shipping and splitting create holdings from others"
         return goods
 
@@ -213,8 +338,12 @@ class PackTracer:
             transaction=self._ledger.outcome(height, index).id.hex(),
             height=height,
         )
-        if isinstance(step.event, UnitsCommissioned | UnitScanned | UnitsQuarantined | QuarantineResolved):
+        if isinstance(
+            step.event, UnitsCommissioned | UnitScanned | UnitsQuarantined | QuarantineResolved | LotRecalled
+        ):
             shown.member = step.event.member
+        if isinstance(step.event, LotRecalled):
+            shown.level = step.event.level
         if isinstance(step.event, QuarantineResolved):
             shown.action = step.event.finding
         if isinstance(step.event, UnitsEnded):
@@ -228,11 +357,6 @@ class PackTracer:
             shown.sscc = sscc
         if isinstance(step.event, GoodsShipped):
             shown.came_back = self._came_back(step.event, answers.get(step.event.holding))
-            if (terms := self._stock_store.shipments.terms_of(step.event.holding)) is not None:
-                parties = terms.parties
-                shown.from_ = parties.sender
-                shown.to = parties.receiver
-                shown.documents = list(parties.documents)
         return shown
 
     def _came_back(self, shipped: GoodsShipped, answer: _ShipmentAnswer | None) -> bool:

@@ -39,6 +39,7 @@ from node.hospital.supply_chain.recall_work import RecallNews, RecallTaskList
 from node.hospital.supply_chain.recalls import RecallDispatcher, RecallReportWorker
 from node.hospital.supply_chain.recipient_store import RecipientStore
 from node.hospital.supply_chain.recipients import RecipientRegister
+from node.hospital.supply_chain.regulator_trace import RegulatorTracer
 from node.hospital.supply_chain.sales import SalesHistory
 from node.hospital.supply_chain.sending import CommitWaiter, TransactionSubmitter
 from node.hospital.supply_chain.serials import SerialListStore, SerialListSyncWorker
@@ -117,6 +118,9 @@ class SupplyChainComponents:
             context, self.stock_store, self.stock, recipients, self.deliveries, self.reports.rescan
         )
         self.suspect_reports = SuspectReportWorker(context, self.stock_store, SuspectReportStore(data_keys))
+        self.sales = SalesHistory(context, self.stock_store, self.lot_stock)
+        self.trace = PackTracer(context, self.stock_store, self.stock, self.sales, self.serials, finder.local)
+        self.regulator_tracer = RegulatorTracer(context, self.stock_store, self.stock, self.trace)
         self.services = collect_peer_handlers(
             self.lists,
             submitter,
@@ -125,9 +129,8 @@ class SupplyChainComponents:
             self.implant_sharing,
             self.lost_arrivals,
             self.suspect_reports,
+            self.regulator_tracer,
         )
-        self.sales = SalesHistory(context, self.stock_store, self.lot_stock)
-        self.trace = PackTracer(ledger, self.stock_store, self.stock, self.sales)
         self.inventory = InventoryQueries(
             custodian.member,
             ledger,
