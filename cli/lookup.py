@@ -114,7 +114,7 @@ def fetch_hospital_names(session: Session) -> dict[str, str]:
 
 
 def describe_chart(session: Session, patient: str, typed: str) -> str:
-    """Name the chart of a DID for a sentence. Staff can check the MRN that they typed, but not the end of a DID."""
+    """Name the chart of a DID for a sentence. Staff can check the MRN that they typed, but not a short DID."""
     if not is_did(typed) and patient not in session.wallet.names_by_did:
         return f"the chart with the MRN {typed}"
     return f"{wallet_with_display_names(session, [patient]).shown(patient)}'s chart"

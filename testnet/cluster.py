@@ -21,6 +21,7 @@ from urllib.parse import urlencode
 from urllib.request import ProxyHandler, build_opener
 
 import click
+from click.core import ParameterSource
 lazy from joserfc import jwt
 lazy from joserfc.jwk import ECKey
 
@@ -71,11 +72,16 @@ _MOMENT_S = 10.0
 _OTHERS_S = 5.0
 _REQUEST_S = 30.0
 
-_folder_option = partial(click.option, "--dir", "folder", type=FOLDER, envvar="CARETRACE_TESTNET")
-testnet_folder = _folder_option(
-    default=find_testnet_folder, help=f"The network's folder.  [{TESTNET_FOLDER}, here or above]"
+
+def _look_above(ctx: click.Context, _option: click.Parameter, folder: Path) -> Path:
+    return find_testnet_folder() if ctx.get_parameter_source("folder") is ParameterSource.DEFAULT else folder
+
+
+_folder_option = partial(
+    click.option, "--dir", "folder", type=FOLDER, envvar="CARETRACE_TESTNET", default=TESTNET_FOLDER, show_default=True
 )
-new_testnet_folder = _folder_option(default=TESTNET_FOLDER, show_default=True, help="The network's folder.")
+testnet_folder = _folder_option(callback=_look_above, help="The network's folder, by default here or above.")
+new_testnet_folder = _folder_option(help="The network's folder.")
 
 
 class ClusterError(CareTraceError):

@@ -10,7 +10,7 @@ from cli.layout import format_mrn
 
 
 def fetch_patient_labels(session: Session, dids: Iterable[str]) -> dict[str, str]:
-    """Return for each DID the wallet's name, else the MRN, else the end of the DID.
+    """Return for each DID the wallet's name, else the MRN, else the short DID.
 
     Commands accept an MRN for a patient. The name is left to ``patient find``, which the node logs.
     """
