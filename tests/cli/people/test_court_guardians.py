@@ -45,16 +45,19 @@ def test_two_hospitals_attest_a_guardian_who_then_acts_for_the_patient(court: Op
     assert (trail[-2]["delegate"], trail[-2]["attested_by"]) == (shown["delegate"], ["north", "south"])
 
 
-def test_a_guardian_reads_what_she_hid_from_everybody_before_unless_she_hides_it_again(
+def test_a_guardian_does_not_read_what_she_hid_from_everybody_before_until_he_ends_that(
     court: Operated, tmp_path: Path
 ) -> None:
     (note := tmp_path / "note.txt").write_text("Takes dolutegravir.")
     added = court.ask("record", "add", str(note), "--patient", "ida", "--sensitivity", "HIV", "--node", "north")
     hide = ("consent", "exclude", "--patient", "ida", "--sensitivity", "HIV", "--node", "north")
     read = ("record", "get", added["record"], "--as", "dora", "--purpose", "FAMRQT", "--node", "south")
-    court.ask(*hide)
+    exclusion = court.ask(*hide)["exclusion"]
     court.ask(*appoint(court, file := tmp_path / "guardian.json"), "--node", "north")
     court.ask("patient", "confirm-guardian", str(file), "--yes", "--node", "south")
+    assert court.refusal(*read, "--out", str(tmp_path / "read"), exit_code=4)["code"] == "consent.denied"
+
+    court.ask("consent", "end-exclusion", exclusion, "--as", "dora", "--node", "south")
     assert "dolutegravir" in court.run(*read).stdout
 
     court.ask(*hide)
