@@ -10,7 +10,7 @@ from node.formats.conversion import cda
 from node.formats.conversion.cda_devices import CdaDeviceMapper
 from node.hospital.records.derivation import planner
 from tests.support.cda_entries import LEFT_ARM, UDI, cda_problem, cda_procedure, cda_product
-from tests.support.clinical_files import ccd, cda_medicine
+from tests.support.clinical_files import ccd, cda_code, cda_medicine
 from tests.support.converting_town import converting_town
 
 KINDS = ("Condition", "MedicationStatement", "Procedure", "Device")
@@ -94,3 +94,16 @@ async def test_a_chart_that_takes_no_records_keeps_its_facts_and_has_a_gap(tmp_p
 
         assert await town.search("Condition") == ["Lymphedema", "gap"]
         assert await town.search("Procedure") == ["Stenting"]
+
+
+async def test_an_earlier_document_that_is_converted_again_revives_no_stopped_medicine(tmp_path):
+    medicine = cda_medicine("Warfarin", cda_code("Urgent", "priorityCode"))
+    async with converting_town(tmp_path) as town:
+        with earlier_release():
+            for status, day in (("active", "20260301"), ("aborted", "20260401")):
+                await town.ingest(ccd(("10160-0", medicine.replace("completed", status)), own_id=day, day=day))
+
+        await town.start_upgraded()
+
+        (found,) = (await chart_of(town))["MedicationStatement"]
+        assert (found["status"], found["meta"]["versionId"], "Urgent" in str(found)) == ("stopped", "3", True)
