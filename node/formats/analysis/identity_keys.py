@@ -37,6 +37,7 @@ from node.formats.analysis.classification import (
 from node.formats.analysis.contents import starts_like_hl7v2
 from node.formats.fhir.elements import objects_at, texts_at, values_at
 from node.formats.fhir.file_formats import CDA_ID, RENDERED_TEXT, is_markup, parse_resource, xml_to_resource
+from node.formats.fhir.narrative_names import name_in_narrative
 from node.formats.hl7v2.digest import message_content_digest
 from node.formats.text_extraction import decode_base64_pieces
 
@@ -663,7 +664,8 @@ def _numbers(identifiers: Iterable[str], address: ResourceOrigin) -> frozenset[s
 
 def _content(resource: Json) -> Json:
     content = {name: each for name, each in resource.items() if name not in _NOT_CONTENT}
-    if _object(content.get("text")).get("status") == "generated":
+    # A generated narrative only repeats the rest, unless it alone names the entry.
+    if _object(content.get("text")).get("status") == "generated" and not name_in_narrative(resource):
         del content["text"]
     if content.get("status") == "superseded":
         # It is still the document that the patient may have erased. ``superseded_by`` has its status.
