@@ -72,6 +72,12 @@ class Hl7Time(NamedTuple):
         return self.value if "T" in self.value else ""
 
     @property
+    def offset_s(self) -> int | None:
+        """How far the sender's clock is ahead of ``seconds``; None if these are that clock's own, without a zone."""
+        offset = parse_iso_time(self.value).utcoffset() if self.zone and self.instant else None
+        return None if offset is None else int(offset.total_seconds())
+
+    @property
     def note(self) -> str:
         """A sentence with the clock time that ``value`` lacks."""
         # Summaries recognise this sentence by ``LOCAL_TIME_NOTE`` in ``node.summary_definition``.

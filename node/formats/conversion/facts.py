@@ -241,13 +241,15 @@ EMBEDDED_CDA = ConversionGap(ANY_TYPE, "a C-CDA inside a message stays text; imp
 
 
 _FHIR_TIME = re.compile(r"[0-9]{4}(?:-[0-9]{2}){0,2}(?:\Z|T[0-9]{2}:)")
+ZONE_OFFSET_S_MAX = 14 * 3600
 
 
 class When(NamedTuple):
-    """A time as FHIR writes it, and as the sender's clock counts it. Either may be unknown."""
+    """A time as FHIR writes it, and as the sender's clock counts it (``Hl7Time``). Either may be unknown."""
 
     time: str = ""
     sent_s: int = 0
+    offset_s: int | None = None
 
     def is_before(self, other: When) -> bool:
         """Tell whether it is certainly earlier. Without two clock times, that takes another day."""
@@ -259,8 +261,13 @@ class When(NamedTuple):
         return self.time[:known] < other.time[:known]
 
     def was_sent_before(self, other: When) -> bool:
-        """Tell whether it is certainly earlier by the senders' clocks, which need no zone."""
-        return 0 < self.sent_s < other.sent_s
+        """Tell whether it is earlier by the senders' clocks. One without a zone has the other's, unless that is UTC."""
+        if not (self.sent_s and other.sent_s):
+            return False
+        if self.offset_s is not None and other.offset_s is not None:
+            return self.sent_s < other.sent_s
+        margin_s = ZONE_OFFSET_S_MAX if 0 in (self.offset_s, other.offset_s) else 0
+        return self.sent_s + (self.offset_s or 0) + margin_s < other.sent_s + (other.offset_s or 0)
 
 
 class WardReport(Struct, frozen=True, array_like=True):
@@ -275,6 +282,12 @@ class WardReport(Struct, frozen=True, array_like=True):
     when: When
     is_move: bool
     is_transfer: bool
+    cancels_transfer: bool = False
+
+    @property
+    def may_change_labels(self) -> bool:
+        """Whether it may begin or end the label of a ward."""
+        return self.is_transfer or self.cancels_transfer or any(self.places.values())
 
 
 class UnconvertibleError(Exception):
@@ -286,7 +299,7 @@ class Conversion:
     """The facts and gaps of one original. ``issued_s`` and ``sent_s`` only compare with times of the same sender.
 
     ``topics`` are those of a document's type, which cover all its facts, or of a message's ward (``wards``).
-    Only ADT has a ``ward``.
+    Only ADT has a ``ward``. ``sent_offset_s`` lets ``sent_s`` compare with the ward's times (``When``).
     An excerpt has the content of ``copied_gaps``. Only a C-CDA has ``document_id`` and ``replaced_ids``.
     ``is_superseded`` is the status of the DocumentReference around it.
     ``unknown_document_type`` is the code of a letter's type, if no table has it and no text explains it.
@@ -315,6 +328,7 @@ class Conversion:
     unknown_document_type: str | None = None
     topics: frozenset[str] = frozenset()
     ward: WardReport | None = None
+    sent_offset_s: int | None = None
 
     def order_events(self) -> list[OrderEvent]:
         """Return the events of its prescriptions, and its status changes."""

@@ -111,6 +111,7 @@ def convert_hl7_message(message: Hl7Message, settings: ConversionSettings) -> Co
             found.add_gap("the message is about several patients", ANY_TYPE)
         return found
     found.topics = frozenset[str]().union(*read_ward_topics(find_segment(segments, "PV1")).values())
+    found.sent_offset_s = header.time(7).offset_s
     found.visit = find_segment(segments, "PV1").value(19)
     found.visit_authority = read_visit_authority(find_segment(segments, "PV1"))
     _map_segments(segments, found)

@@ -198,6 +198,7 @@ def _as_later_message(retraction: Retraction, fact: ClinicalFact, stored: Conver
         issued_s=retraction.issued_s,
         sent_s=sent_s,
         topics=stored.topics,
+        sent_offset_s=stored.sent_offset_s,
     )
     repeated = dataclasses.replace(fact, issued_s=0, results=(), listed=None)
     if fact.order and retraction.is_for_whole_order:

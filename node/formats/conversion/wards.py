@@ -8,7 +8,8 @@ stay to *stints*: a label, with the times at which it began and ended.
   stint begins with the report before. If there is none, it has no beginning.
 * A record gets the labels of the stints that its time may lie in. So one without a time gets them all.
 * A letter gets them from their beginning on, because a later one tells of the whole stay.
-* A record that was sent before a stint began never gets its label.
+* A record that was sent before a stint began never gets its label. A letter with a new text counts as sent anew.
+* A message that names such a ward itself gives its records that label, unless they come from before the stint.
 
 Example: she is admitted to cardiology on Monday, moved to psychiatry on Wednesday, and back on Friday. Thursday's
 result and Saturday's discharge letter get ``PSY``. The results of Tuesday and Saturday do not.
@@ -30,6 +31,7 @@ LETTERS = ("DocumentReference", "Composition")
 _PLACES = (3, 4, 10, 18, 39)
 _SERVICE = 10
 _TRANSFER = "A02"
+_CANCELLED_TRANSFER = "A12"
 
 
 def read_ward_topics(visit: Hl7Segment) -> dict[int, tuple[str, ...]]:
@@ -47,9 +49,13 @@ def read_ward_report(segments: Sequence[Hl7Segment]) -> WardReport:
     times = [find_segment(segments, "EVN").time(6, 2), segments[0].time(7)]
     times += [visit.time(44)] if event in ARRIVALS else []
     earliest = min((each for each in times if each.value), key=lambda each: each.seconds, default=Hl7Time())
-    is_move = event in (*ARRIVALS, *CLASS_CHANGES, _TRANSFER)
-    when = When(earliest.value, earliest.seconds)
-    return WardReport(read_ward_topics(visit), when, is_move=is_move, is_transfer=event == _TRANSFER)
+    return WardReport(
+        read_ward_topics(visit),
+        When(earliest.value, earliest.seconds, earliest.offset_s),
+        is_move=event in (*ARRIVALS, *CLASS_CHANGES, _TRANSFER),
+        is_transfer=event == _TRANSFER,
+        cancels_transfer=event == _CANCELLED_TRANSFER,
+    )
 
 
 class Stint(NamedTuple):
@@ -80,9 +86,18 @@ class WardTimes:
             return frozenset(each.label for each in self.stints if not when.was_sent_before(each.began))
         return frozenset(each.label for each in self.stints if _may_lie_in(each, when))
 
+    def begun_between(self, record: When, message: When) -> frozenset[str]:
+        """Return the labels that began after a record, and before a message that states it."""
+        begun = (each for each in self.stints if not message.was_sent_before(each.began))
+        return frozenset(each.label for each in begun if _precedes(each, record))
+
+
+def _precedes(stint: Stint, when: When) -> bool:
+    return when.was_sent_before(stint.began) or when.is_before(stint.began)
+
 
 def _may_lie_in(stint: Stint, when: When) -> bool:
-    if when.was_sent_before(stint.began) or when.is_before(stint.began):
+    if _precedes(stint, when):
         return False
     return not (stint.ended.is_before(when) if when.time else stint.ended.was_sent_before(when))
 

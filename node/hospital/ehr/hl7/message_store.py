@@ -120,8 +120,8 @@ def convert_message(message: bytes, kind: str, settings: ConversionSettings) -> 
     facts = (fact for each in conversions for fact in each.facts if not fact.is_excerpt)
     # A discharge that is not stored is no gap in the results.
     stated = {"Encounter" if is_disposition(fact) else fact.type for fact in facts}
-    if any(each.ward and each.ward.is_transfer and each.visit for each in conversions):
-        stated.add("Encounter")  # Also without the stay's times, it may begin or end the label of a ward.
+    if any(each.ward and each.ward.may_change_labels and each.visit for each in conversions):
+        stated.add("Encounter")  # Also without the stay's times.
     types = sorted(stated.union(gap.type for each in conversions for gap in each.gaps) - _ORDERS)
     return ClinicalMessage(message, message_name(message), (*types,), original, conversions) if types else None
 

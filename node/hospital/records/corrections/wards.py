@@ -25,4 +25,4 @@ def find_overlabelled_stays(table: DerivationTable, chart: IngestRecordLookup) -
 def _has_earlier_record(table: DerivationTable, chart: IngestRecordLookup, stay: str, stint: Stint) -> bool:
     labelled = (each for each in chart.followers(stay) if stint.label in chart.topics(each).all)
     sent = (min(each.sent_s for each in history.statements) for history in find_histories(table, chart, labelled))
-    return any(When("", sent_s).was_sent_before(stint.reported) for sent_s in sent)
+    return any(0 < sent_s < stint.reported.sent_s for sent_s in sent)

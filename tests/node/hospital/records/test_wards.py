@@ -47,9 +47,9 @@ def prescription(name, hour):
     return hl7_message("RDE^O11", visit(), order, f"RXE||^{name}|1||tablet", sent=at(hour))
 
 
-def letter(title, hour):
+def letter(title, hour, *, sent=None, text="She is calmer now."):
     header = f"TXA|1|{title}^{title}|TX|{at(hour)}||||||||{title}|||||AU"
-    return hl7_message("MDM^T02", visit(), header, "OBX|1|TX|||She is calmer now.||||||F", sent=at(hour))
+    return hl7_message("MDM^T02", visit(), header, f"OBX|1|TX|||{text}||||||F", sent=at(sent or hour))
 
 
 def observation(name, hour):
@@ -181,3 +181,45 @@ async def test_the_feed_stores_a_transfer_only_if_it_changes_the_topics_of_the_w
             counts.append(len([*iter_chart_versions(town.chain.kept.state, PIA.key)]))
 
         assert [later > earlier for earlier, later in pairwise(counts)] == [False, True, False, True]
+
+
+@pytest.mark.parametrize(("of_ward", "of_laboratory"), [("-0500", ""), ("+0900", ""), ("", "-0500"), ("", "+0900")])
+async def test_a_ward_covers_the_same_hours_if_only_one_sender_states_its_zone(town, of_ward, of_laboratory):
+    await ingest(town, adt("A01", 0, CARDIOLOGY, zone=of_ward), result("Troponin", 9, zone=of_laboratory))
+    await ingest(town, adt("A02", 10, PSYCHIATRY, zone=of_ward), result("TSH", 11, zone=of_laboratory))
+
+    assert await town.search("Observation") == ["Troponin"]
+
+
+async def test_a_ward_that_is_reported_in_utc_covers_the_hours_that_a_clock_without_a_zone_may_mean(town):
+    await ingest(town, adt("A01", 0, CARDIOLOGY, zone="+0000"), result("Troponin", 9, zone=""))
+    await ingest(town, adt("A02", 40, PSYCHIATRY, zone="+0000"), result("TSH", 36, zone=""))
+
+    assert await town.search("Observation") == ["Troponin"]
+
+
+async def test_a_result_that_names_the_ward_has_its_label_although_no_return_was_reported(town):
+    await ingest(town, adt("A01", 0, PSYCHIATRY), adt("A02", 10, CARDIOLOGY), result("Troponin", 11))
+    await town.ingest(result("TSH", 30, ward=PSYCHIATRY))
+
+    assert await town.search("Observation") == ["Troponin"]
+
+
+async def test_an_earlier_letter_gets_the_label_if_it_is_rewritten_on_the_ward_but_not_if_it_is_signed(town):
+    drafts = [letter(title, 3).replace(b"|AU", b"|PA") for title in ("Angiography", "Discharge")]
+    await ingest(town, adt("A01", 0, CARDIOLOGY), *drafts, adt("A02", 10, PSYCHIATRY))
+    await ingest(town, letter("Angiography", 3, sent=11), letter("Discharge", 3, sent=20, text="She hears voices."))
+
+    assert {*await letters(town)} == {"Angiography"}
+
+
+async def test_the_feed_stores_a_cancelled_transfer_without_the_times_of_the_stay(tmp_path):
+    async with converting_town(tmp_path, mllp="127.0.0.1:2575", mllp_store=("ADT",)) as town:
+        town.exclude(tags=await town.north.label_tags.for_record(PIA.key, ("PSY",)))
+        for hour, (event, ward) in enumerate((("A01", PSYCHIATRY), ("A02", CARDIOLOGY), ("A12", PSYCHIATRY))):
+            message = hl7_message(f"ADT^{event}", f"EVN||{at(hour)}", visit(ward), sent=at(hour))
+            assert b"MSA|AA" in await town.north.ehr.admissions.handle_message(message)
+            await town.settle()
+        await town.ingest(result("TSH", 5))
+
+        assert await town.search("Observation") == []

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from node.formats.analysis.identity_keys import DeduplicationKeys, format_identifier_queries
 from node.formats.conversion.dispositions import is_disposition
-from node.formats.conversion.facts import ClinicalFact, Conversion, When
-from node.formats.conversion.wards import Stint, WardTimes
+from node.formats.conversion.facts import ZONE_OFFSET_S_MAX, ClinicalFact, Conversion, When
+from node.formats.conversion.wards import LETTERS, Stint, WardTimes
 from node.formats.fhir.elements import values_at
 from node.hospital.records.derivation.planning.workspace import PlanningWorkspace, add_statement
 from node.hospital.records.store.derivation_table import read_row_unless_damaged
@@ -42,11 +42,13 @@ def find_ward_labels(
     if not times.labels:
         return own
     history = workspace.histories.get(name)
-    sent = [conversion.sent_s, *(each.sent_s for each in (history.statements if history else ()))]
-    when = When(keys.moment or keys.day, min(filter(None, sent), default=0))
+    statements = history.statements if history else ()
+    sent = [each.sent_s for each in statements if fact.type not in LETTERS or each.value == keys.value]
+    first_sent_s = min(filter(None, (conversion.sent_s, *sent)), default=0)
+    when = When(keys.moment or keys.day, first_sent_s, conversion.sent_offset_s)
     labels = times.labels_for("Encounter" if is_disposition(fact) else fact.type, when)
     # A laboratory names the ward on which she is now, also in the result of an earlier specimen.
-    return labels | (own - {each.label for each in times.stints})
+    return labels | (own - times.begun_between(when, when._replace(sent_s=conversion.sent_s)))
 
 
 def _digest_stay_name(workspace: PlanningWorkspace, visit: str) -> str:
@@ -74,6 +76,7 @@ def _convert_stay_again(workspace: PlanningWorkspace, visit: str, begun: list[St
     workspace.cache.outdates_earlier_plans = True
     records = workspace.chart.stored.records(("follows", _digest_stay_name(workspace, visit)))
     for history in workspace.histories_of(records):
-        when = When("", min(each.sent_s for each in history.statements))
-        if not all(when.was_sent_before(each.began) for each in begun):
+        # A statement does not say in which zone it was sent.
+        latest_s = max(each.sent_s for each in history.statements) + ZONE_OFFSET_S_MAX
+        if any(each.began.sent_s <= latest_s for each in begun):
             workspace.convert_again(each.original for each in history.statements if each.is_current)
