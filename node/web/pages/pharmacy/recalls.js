@@ -254,7 +254,7 @@ function origin(here, feed, { recall, gtin, product, lots, all_lots: isAll, refe
 /** @param {import('./goods.js').Here} page */
 export async function show(page) {
   /** @type {Here} */
-  const here = { ...page, ownName: null };
+  const here = { me: page.me, names: page.names, argument: page.argument, ownName: null };
   // A recall stays in its place when its last task is done, so that a slip can be corrected.
   const [wasOpen, asked] = [new Set(), new Set()];
   let lacksNames = false;
