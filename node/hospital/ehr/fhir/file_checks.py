@@ -20,7 +20,7 @@ _KINDS_OF_ERROR_PAGES = ("html", "json")
 
 
 def hash_of(file: bytes) -> str:
-    """Return the SHA-1 of a file in hex. FHIR R4 prescribes it for ``Attachment.hash``."""
+    """Return the SHA-1 of a file in hex. FHIR R4 prescribes it for an attachment."""
     return sha1(file, usedforsecurity=False).hexdigest()
 
 

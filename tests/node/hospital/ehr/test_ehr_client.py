@@ -4,7 +4,9 @@ import json
 import os
 import shutil
 import time
+from concurrent.futures import ThreadPoolExecutor
 from email.utils import formatdate
+from threading import Event
 
 import pytest
 
@@ -21,6 +23,7 @@ from node.settings.config import ConfigError, EhrSettings, parse_config
 from node.settings.home import Home
 from tests.support.fixtures.ehr_client_fixtures import bundle, by_epic
 from tests.support.mock_ehr import CLIENT, SYSTEM, entry, mock_ehr, outcome, patient
+from tests.support.patience import PATIENCE_S
 
 SEARCH = "Condition?patient=p1"
 
@@ -91,6 +94,24 @@ def test_a_token_is_renewed_before_it_expires(client, server, clock):
         logins.append(len(server.logins))
 
     assert (logins, len(server.requests)) == ([1, 1, 2], 3)
+
+
+def test_nobody_waits_in_turn_for_a_login_that_hangs(client, server, monkeypatch):
+    hangs, is_back = Event(), Event()
+    log_in = server._log_in
+    monkeypatch.setattr(server, "_log_in", lambda form: (hangs.set(), is_back.wait(), log_in(form))[-1])
+
+    with ThreadPoolExecutor(20) as threads:
+        try:
+            reads = [threads.submit(client.read, "Condition/c1") for _ in range(20)]
+            assert hangs.wait(PATIENCE_S)
+            client.service.set_down("it hangs")
+            assert {str(each.exception(PATIENCE_S)) for each in reads} == {"it hangs"}
+        finally:
+            is_back.set()
+    client.service.set_down("")
+
+    assert (client.read("Condition/c1") is not None, len(server.logins), client.outage) == (True, 1, "")
 
 
 def test_a_login_that_fails_names_its_cause(home, server, clock, tmp_path):
