@@ -52,33 +52,36 @@ class ClientRefusedError(TokenError):
 class PendingLogin:
     """A login that has begun. The browser keeps it in a cookie, so that strangers cannot fill the gateway's memory.
 
-    ``replaces`` is the id of the session that ends if the login succeeds. ``user_digest`` is that of the user
-    whose session at the provider may be reused; if it is empty, the provider must ask for credentials.
+    ``replaces`` is the id of the session that ends if the login succeeds. ``link_digest`` is that of the user whom the
+    EHR's link has named. ``user_digest`` is the same if that user's session at the provider may be reused; if it is
+    empty, the provider must ask for credentials.
     """
 
     secret: str
     began_s: int
     replaces: str
+    link_digest: str
     user_digest: str
 
     @classmethod
-    def begin(cls, now_s: int, replaces: str, user: str = "") -> Self:
+    def begin(cls, now_s: int, replaces: str, user: str = "", *, may_reuse: bool = False) -> Self:
         """Return a new attempt."""
-        return cls(secrets.token_urlsafe(32), now_s, replaces, user and _digest_user_name(user))
+        digest = user and _digest_user_name(user)
+        return cls(secrets.token_urlsafe(32), now_s, replaces, digest, digest if may_reuse else "")
 
     @classmethod
     def from_cookie(cls, cookie: str) -> Self | None:
         """Return the attempt in a cookie; None if there is none."""
         try:
-            secret, began_s, replaces, user_digest = cookie.split(".")
-            return cls(secret, int(began_s), replaces, user_digest)
+            secret, began_s, replaces, link_digest, user_digest = cookie.split(".")
+            return cls(secret, int(began_s), replaces, link_digest, user_digest)
         except ValueError:
             return None
 
     @property
     def cookie(self) -> str:
         """The attempt as the value of a cookie."""
-        return f"{self.secret}.{self.began_s}.{self.replaces}.{self.user_digest}"
+        return f"{self.secret}.{self.began_s}.{self.replaces}.{self.link_digest}.{self.user_digest}"
 
     def derive_parameter(self, name: str) -> str:
         """Return the ``state``, ``nonce`` or ``verifier``. None of them reveals another."""

@@ -96,6 +96,8 @@ class _Session:
     tokens: OpenIdTokens
     began_s: int
     active_s: int
+    link_digest: str
+    """Of the user whom the EHR's link named when this person logged in; empty if there was no link."""
     refreshing: trio.Lock = field(default_factory=trio.Lock)
 
 
@@ -180,15 +182,23 @@ class StaffPagesMiddleware(Authenticator):
         origins = " ".join(without_default_port(each.lower().rstrip("/")) for each in client.pages.launch_origins)
         # ``node/web/pages`` reads these: ``app.js``, ``launch.js`` and ``staff/session.js``.
         attributes = f'data-login="{client.pages.url}/login" data-launch-origins="{origins}"'
-        if client.pages.launch_user_claim:
-            attributes += " data-reuses-login"
         return Response(page.replace("<html ", f"<html {attributes} "), media_type="text/html")
 
     @route("GET /login", reveals=DisclosureLevel.NETWORK, anybody=True)
     async def _login(self, request: Request, client: OpenIdClient) -> Response:
-        """Send the browser to the provider. An earlier session goes on until the new login has succeeded."""
-        user = request.query_params.get("user", "") if client.pages.launch_user_claim else ""
-        attempt = PendingLogin.begin(self._now_s(), _session_id(request, client), user)
+        """Send the browser to the provider. An earlier session goes on until the new login has succeeded.
+
+        The EHR's link names its ``user``. Unless the session began with a link for that user, it ends at once.
+        """
+        user = request.query_params.get("user", "")
+        may_reuse = bool(client.pages.launch_user_claim)
+        attempt = PendingLogin.begin(self._now_s(), _session_id(request, client), user, may_reuse=may_reuse)
+        if user and (session := self._sessions.get(attempt.replaces)):
+            if session.link_digest != attempt.link_digest:
+                del self._sessions[attempt.replaces]
+                self.events.write("logout", request.scope, **_logged_as(session.who))
+            elif self._is_valid(session, client) and not may_reuse:
+                return RedirectResponse("/", 303)
         try:
             response = RedirectResponse(client.login_url(attempt), 303)
         except ProviderError as error:
@@ -221,8 +231,10 @@ class StaffPagesMiddleware(Authenticator):
         else:
             response = RedirectResponse("/", 303)
             self.events.write("login", request.scope, **_logged_as(who))
-            self._sessions.pop(attempt.replaces, None)
-            _set_cookie(response, client, "session", self._begin(client, who, tokens), "Strict")
+            earlier = self._sessions.pop(attempt.replaces, None)
+            # A person who only confirms her login, as for an emergency, is still the EHR's user.
+            link_digest = earlier.link_digest if earlier and earlier.who.person == who.person else attempt.link_digest
+            _set_cookie(response, client, "session", self._begin(client, who, tokens, link_digest), "Strict")
         _set_cookie(response, client, name, "", "Lax", 0)
         return response
 
@@ -254,14 +266,14 @@ class StaffPagesMiddleware(Authenticator):
         self.events.write("login.failed", request.scope, code=problem.code)
         return RedirectResponse(f"/?{urlencode({'failed': problem.code})}", 303)
 
-    def _begin(self, client: OpenIdClient, who: StaffLogin, tokens: OpenIdTokens) -> str:
+    def _begin(self, client: OpenIdClient, who: StaffLogin, tokens: OpenIdTokens, link_digest: str) -> str:
         """Begin a session and return its cookie. It is never refused: the person's oldest session ends instead."""
         self._sessions = {name: each for name, each in self._sessions.items() if self._is_valid(each, client)}
         own = [name for name, each in self._sessions.items() if each.who.person == who.person]
         if len(own) >= SESSIONS_PER_PERSON_MAX:
             del self._sessions[own[0]]
         cookie = secrets.token_urlsafe(32)
-        self._sessions[_hex_digest(cookie)] = _Session(who, tokens, self._now_s(), self._now_s())
+        self._sessions[_hex_digest(cookie)] = _Session(who, tokens, self._now_s(), self._now_s(), link_digest)
         return cookie
 
     def _is_valid(self, session: _Session, client: OpenIdClient) -> bool:

@@ -24,8 +24,8 @@ export async function loggedIn() {
   // A locked page stays locked, even if the gateway has not heard of it.
   if (['failed', 'locked', 'out'].some((name) => told.has(name))) return showClosed(told, who);
   stored(rememberLaunch);
-  // The EHR's user may not be the one who is logged in here.
-  const user = 'reusesLogin' in document.documentElement.dataset && told.get('user');
+  // The EHR's user may not be the one who is logged in here. The gateway decides that.
+  const user = told.get('user');
   if (!who || user) {
     stored(() => location.hash && sessionStorage.setItem(ADDRESS, location.hash));
     location.replace(document.documentElement.dataset.login + (user ? `?${new URLSearchParams({ user })}` : ''));

@@ -77,3 +77,32 @@ async def test_a_link_passes_the_idle_lock_but_no_sign_out(ward, ending, address
         _, with_new_login = await follow_link(ward, "k.ito", 0)
 
     assert (with_same_login, with_new_login) == (address, "/")
+
+
+async def person_at(pc):
+    return ((await pc.browser.get("/session")).json() or {}).get("name")
+
+
+@pytest.mark.parametrize("claim", ["", "upn"])
+@pytest.mark.parametrize("first", ["/login?user=k.ito", "/login"])
+async def test_a_link_for_another_user_ends_the_login_at_once(ward, claim, first):
+    ward.provider.id_claims = {"upn": "k.ito"}
+    async with ward.running(launch_user_claim=claim):
+        pc = await ward.pc()
+        await pc.log_in("ito", path=first)
+        assert await person_at(pc) == "Dr Kenji Ito"
+
+        response = await pc.browser.get("/login?user=costa")
+
+        assert (response.headers["location"] != "/", await person_at(pc)) == (True, None)
+
+
+async def test_a_link_for_the_same_user_asks_for_no_login_also_after_she_has_confirmed_hers(ward):
+    async with ward.running():
+        pc = await ward.pc()
+        await pc.log_in("ito", path="/login?user=k.ito")
+        await pc.log_in("ito")
+
+        response = await pc.browser.get("/login?user=K.Ito")
+
+        assert (response.headers["location"], await person_at(pc)) == ("/", "Dr Kenji Ito")
