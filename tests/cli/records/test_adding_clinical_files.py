@@ -69,7 +69,7 @@ def test_exclusions_reach_what_lies_in_hl7_dicom_and_xml_with_an_entity(network)
     assert [can_read(network, record_of(each)) for each in added[:3]] == [False, False, False]
     # No exclusion applies to the last one. It stays with its hospital as every message does.
     assert refusal_of_read(network, record_of(added[3])) in ("record.raw_message", "record.not_converted")
-    assert ["label it yourself" in each.stderr for each in added] == [False, True, False, False]
+    assert not any("label it yourself" in each.stderr for each in added)
 
 
 def test_a_picture_says_that_it_was_not_looked_into(shared):
