@@ -13,9 +13,9 @@ from itertools import islice
 from struct import Struct
 from typing import Any
 
-from pydicom import Dataset, dcmread
-from pydicom.filereader import read_dataset
-from pydicom.uid import DeflatedExplicitVRLittleEndian, ExplicitVRBigEndian
+lazy from pydicom import Dataset, dcmread
+lazy from pydicom.filereader import read_dataset
+lazy from pydicom.uid import DeflatedExplicitVRLittleEndian, ExplicitVRBigEndian
 
 from node.formats.fhir.file_formats import (
     BEGINNING_BYTES,

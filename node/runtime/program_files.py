@@ -1,13 +1,15 @@
-"""Notices that a running node's program was replaced.
+"""Keeps a running node's code together, and notices that its program was replaced.
 
-A node loads some modules only when it needs them, and starts processes for large files and for backups. After pip or
-git has replaced its files, those are of another build than the rest. Builds may share a release number, so the files
-themselves are compared.
+Commands load some converters only when they need them. A node loads them at its start, here, so that they fit the rest.
+But it also starts processes for large files and for backups. After pip or git has replaced its files, those are of
+another build. Builds may share a release number, so the files themselves are compared.
 """
 
 from collections.abc import Iterator
 from pathlib import Path
 
+import node.formats.conversion.hl7_messages
+import node.formats.dicom  # noqa: F401
 from caretrace.answers.checks import DiagnosticFinding
 from node.conditions import report_finding
 

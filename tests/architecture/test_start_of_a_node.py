@@ -25,6 +25,17 @@ def test_a_node_starts_without_the_libraries_that_few_nodes_use_and_without_the_
 
 
 @pytest.mark.slow
+def test_a_node_loads_all_its_converters_at_its_start_so_that_replaced_files_cannot_break_them() -> None:
+    program = f"{LOAD_NODE}; import sys; print(*(sys.lazy_modules - sys.modules.keys()))"
+
+    done = subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=True, capture_output=True, text=True)
+
+    later = {name.replace(".", "/") for name in done.stdout.split()}
+    assert "pydicom" in later
+    assert [name for name in later if name.startswith("node/formats/") and (ROOT / f"{name}.py").exists()] == []
+
+
+@pytest.mark.slow
 def test_libp2p_can_still_use_the_http_clients_that_were_not_loaded() -> None:
     program = f"{LOAD_NODE}; from libp2p.security.tls.autotls.acme import requests as seen; import requests"
 
