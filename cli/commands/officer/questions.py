@@ -75,7 +75,7 @@ def list_questions(session: Session, question: str | None) -> CommandResult:
 @click.argument("question", metavar="QUESTION|CODE")
 @click.argument("answer")
 @click.option("--by", metavar="NAME", default="", help="Your name, for the officers' log.  [your login name]")
-@click.option("--yes", is_flag=True, help="Do not ask before opening charts.")
+@click.option("--yes", is_flag=True, help="Do not ask before opening charts or storing opt-outs.")
 @with_read_only_session
 def answer_question(session: Session, question: str, answer: str, by: str, yes: bool) -> CommandResult:
     """Say what a form, a flag or a code means, or change that. It counts at once, for all patients.
@@ -86,11 +86,10 @@ def answer_question(session: Session, question: str, answer: str, by: str, yes: 
     effect = next((each for each in asked.answers if each.answer.casefold() == answer.casefold()), None)
     if effect is None:
         raise usage_error(f"the answer can be: {', '.join(each.answer for each in asked.answers)}")
-    if effect.opens and not yes:
-        opening = f"opens up to {format_count(effect.opens, 'chart')} further to other hospitals"
+    if (warning := _format_lasting_effects(effect)) and not yes:
         if not should_confirm(yes=yes):
-            raise usage_error(f"this answer {opening}", "if that is right, add --yes")
-        if not confirm(f"This answer {opening}. What they read cannot be taken back. Go on?"):
+            raise usage_error(f"this answer {warning}", "if that is right, add --yes")
+        if not confirm(f"This answer {warning}. Go on?"):
             raise CareTraceError("second.not_confirmed", "not confirmed; nothing has changed")
     request = CodeAnswer(asked.question, effect.answer, by or current_os_user_name())
     left, _ = call_operation(session, ANSWER, request)
@@ -117,6 +116,16 @@ def _in_one_line(text: str) -> str:
 
 def _format_now(question: CodeQuestion) -> str:
     return ", ".join(f"{count} {'shared' if step == 'nothing' else step}" for step, count in question.now.items())
+
+
+def _format_lasting_effects(effect: AnswerEffect) -> str:
+    """Say what a changed answer would not undo."""
+    parts = []
+    if effect.opens:
+        parts.append(f"opens up to {format_count(effect.opens, 'chart')} further to other hospitals")
+    if effect.restricts and effect.answer in ("opt-in", "opt-out"):
+        parts.append(f"stores up to {format_count(effect.restricts, 'opt-out')}, which only the desk can end")
+    return ", and ".join(parts)
 
 
 def _format_effect(effect: AnswerEffect) -> str:

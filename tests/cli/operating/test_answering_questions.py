@@ -33,7 +33,7 @@ def test_an_answer_that_opens_charts_says_how_many_and_needs_a_yes(tmp_path):
             "--patient",
             "pia",
         )
-        (tmp_path / "a08.hl7").write_text(f"{MESSAGE}\rARV|1|A|LOC")
+        (tmp_path / "a08.hl7").write_text(f"{MESSAGE}\rARV|1|A|LOC\rCON|1|F3{'|' * 9}R")
         run("record", "import", str(tmp_path / "a08.hl7"), "--patient", "pia")
 
         assert "flag ARV-3 LOC 1 1 in doubt -" in run("officer", "questions")
@@ -42,8 +42,10 @@ def test_an_answer_that_opens_charts_says_how_many_and_needs_a_yes(tmp_path):
         assert "no such question" in run("officer", "answer", "F17", "opt-in", exit_code=1)
         assert "opens up to 1 chart" in run("officer", "answer", "ARV-3 LOC", "unrelated", exit_code=2)
 
+        assert "stores up to 1 opt-out" in run("officer", "answer", "F3", "opt-in", exit_code=2)
+
         run("officer", "answer", "ARV-3 LOC", "unrelated", "--yes", "--by", "Olga Lind")
 
-        (asked,) = network.ask("officer", "questions", "--node", "north")["questions"]
+        _, asked = network.ask("officer", "questions", "--node", "north")["questions"]
         assert (asked["answer"], asked["answered_by"], asked["now"]) == ("unrelated", "Olga Lind", {"nothing": 1})
         assert f"answer {asked['question']}: unrelated" in run("officer", "notes", "--from", "1d")

@@ -43,6 +43,8 @@ def test_the_officer_answers_once_and_a_restore_keeps_the_answer(tmp_path):
             browser.press("#open-questions a", "F17")
             browser.press("#answers label", "Signing it forbids")
             browser.press("#save-answer")
+            browser.see("#save-answer-question", "This stores an opt-out for one patient")
+            browser.press("#save-answer-sure")
             browser.see("#open-questions", "No question is open.")
             assert browser.complaints() == []
 

@@ -15,7 +15,8 @@ import trio
 from msgspec import UNSET
 
 from caretrace.answers.questions import CodeQuestion, CodeQuestions
-from node.conditions import NodeCondition, report_condition
+from caretrace.answers.status import NodeCondition
+from node.conditions import report_condition
 from node.formats.conversion.settings import ConversionSettings
 from node.formats.fhir.consent_forms import KEPT, Question
 from node.formats.fhir.privacy_choices import title_of

@@ -60,7 +60,10 @@ function listOf(questions) {
 }
 
 /** @param {Question} asked */
-const titleOf = ({ title, code }) => (title === code ? '' : title);
+function titleOf({ kind, title, code }) {
+  if (kind === 'flag') return words(`questions.field.${code.match(/PD1-12|PV2-22|ARV-3/)?.[0]}`);
+  return title === code ? '' : title;
+}
 
 /** @param {Question} asked */
 const answeredWords = ({ answered_by: name, answered }) => words('questions.by', { name, day: stated(answered) });
@@ -107,7 +110,7 @@ function showQuestion(here, asked) {
   const statuses = Object.entries(asked.statuses ?? {}).map(([status, count]) => `${status || '–'} (${number(count)})`).join(', ');
   return html`<div class="officer stack" id="code-question">
     <p><a href="#questions">${words('questions.all')}</a></p>
-    <h1>${words(`questions.ask.${asked.kind}`, { code: asked.code })}</h1>
+    <h1>${words(`questions.ask.${asked.kind}`, { name: asked.code })}</h1>
     <div class="card stack">
       ${titleOf(asked) ? html`<p><strong>${titleOf(asked)}</strong></p>` : omitted}
       ${statuses ? html`<p class="soft">${words('questions.statuses', { statuses })}</p>` : omitted}
@@ -130,12 +133,15 @@ function showQuestion(here, asked) {
  * @param {Question} asked
  * @param {Effect} effect
  */
-function saving(here, asked, { answer, opens }) {
+function saving(here, asked, { answer, opens, restricts }) {
   const save = doing(async () => {
     await post(here.me, PATH, { question: asked.question, answer });
     await here.go('questions', '');
     say(words('questions.saved'));
   });
-  return opens ? sure('save-answer', words('questions.save'), words('questions.sure', { count: opens }), words('questions.yes'), save)
+  const storesOptOuts = restricts && ['opt-in', 'opt-out'].includes(answer);
+  const warning = [opens && words('questions.sure', { count: opens }), storesOptOuts && words('questions.sureOptOuts', { count: restricts })]
+    .filter(Boolean).join(' ');
+  return warning ? sure('save-answer', words('questions.save'), warning, words('questions.yes'), save)
     : html`<p><button id="save-answer" @click=${save}>${words('questions.save')}</button></p>`;
 }
