@@ -289,7 +289,7 @@ _HOW_TO_CHANGE = {
     "--second-place": "or change it: caretrace setup backup",
     "--backup-folder": "or change it: caretrace setup backup",
     "--no-passphrase": "because its keys have a passphrase",
-    "--token": "or move the keys: caretrace members rekey --token",
+    "--token": "or move the keys: caretrace members rekey --token URI",
 }
 
 
