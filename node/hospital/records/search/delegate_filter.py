@@ -91,15 +91,16 @@ class DelegateFilter:
         is_bound = is_bound_by_exclusions(state, reader, patient, self._context.now_s())
         if not is_bound and is_activated_by(state, patient, reader):
             return NOTHING_HIDDEN
-        basis = (person, DELEGATIONS.get(state, patient, reader), is_bound)
+        height = self._context.ledger.head.height
+        is_judged = is_bound or is_other_persons_guardian(state, patient, reader)
+        # Otherwise the question is cheap, and any block may bring an exclusion in another of her charts.
+        basis = (person, DELEGATIONS.get(state, patient, reader), is_bound, None if is_judged else height)
         now_s = trio.current_time()
         last = self._answers.get((patient, reader))
         if last is None or last.basis != basis or last.until_s <= now_s or (for_list and not last.has_messages):
-            height = self._context.ledger.head.height
             request = WithheldRequest(patient, reader, height, "delegate-list" if for_list else "delegate")
             hidden = await self._ask_holders(request, person.newest_record, is_bound=is_bound)
-            has_messages = for_list or is_bound or is_other_persons_guardian(state, patient, reader)
-            last = _Cached(basis, has_messages, hidden, trio.current_time() + FRESH_S)
+            last = _Cached(basis, for_list or is_judged, hidden, trio.current_time() + FRESH_S)
             self._answers = {key: each for key, each in self._answers.items() if now_s < each.until_s}
             self._answers[patient, reader] = last
         return last.hidden

@@ -21,13 +21,12 @@ from node.hospital.records.release.release_policy import (
     NOT_RELEASED,
     ONLY_A_COPY,
     SILENT,
-    RecordReleasePolicy,
     refusal_for_reader,
 )
 from node.hospital.records.search.chart_originals import ChartOriginals
 from node.hospital.records.search.chart_refusals import ChartRefusals
 from node.hospital.records.search.conversion_status import ConversionStatusReader
-from node.hospital.records.search.decisions import SearchDecisions
+from node.hospital.records.search.decisions import ChartDecisions, DelegateDecisions, SearchDecisions
 from node.hospital.records.search.previous_release import ask_previous_release
 from node.hospital.records.search.withheld_messages import (
     CHART_TIMEOUT_S,
@@ -44,7 +43,6 @@ from node.hospital.vault.errors import VaultUnreachableError
 from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, Practitioner, RecordEntry, is_member_or_successor
 from node.ledger.contracts.record_state import load_holders, serving_members
 from node.ledger.contracts.signers import DELEGATES
-from node.ledger.views.classes import RecordClasses
 from node.ledger.views.delegates import is_bound_by_exclusions, is_other_persons_guardian
 from node.ledger.views.rendering import walk_records
 
@@ -118,6 +116,9 @@ class WithheldRecords:
         """Programs remove their copies of what a list shows as withdrawn or erased."""
         return code == MISFILED or (code == ERASED and is_erasure_requested(self._context.state, record))
 
+    def _by_groups(self, patient: bytes, policies: RequestPolicies, decisions: ChartDecisions) -> ChartRefusals:
+        return ChartRefusals(self._context, self._held, self._index, policies, patient=patient, decisions=decisions)
+
     # --- Clinicians ---------------------------------------------------------------------------------------------------
 
     def _for_clinician(self, request: WithheldRequest) -> WithheldResponse:
@@ -135,9 +136,8 @@ class WithheldRecords:
     def _silent(self, request: WithheldRequest, policies: RequestPolicies, records: list[bytes]) -> list[_Withheld]:
         if not records:
             return []
-        chart = ChartRefusals(
-            self._context, self._held, self._index, policies, patient=request.patient, reader=request.reader
-        )
+        decisions = SearchDecisions(self._context, self._held, policies, request.patient, request.reader)
+        chart = self._by_groups(request.patient, policies, decisions)
         return [(each, "silent") for each, code in chart.among(records).items() if not self._stays_listed(each, code)]
 
     def _decide_each(
@@ -164,9 +164,7 @@ class WithheldRecords:
         context = self._context
         patient, reader = request.patient, request.reader
         policies = self._release_policies.for_delegate(reader)
-        facts_of = self._held.facts_reader().facts_of
-        classes = RecordClasses(context.state, context.now_ms())
-        about = (classes.state, reader, classes.time_ms // 1000)
+        decisions = DelegateDecisions(context, self._held, policies, reader)
         related = policies.related_charts_of(patient)
         charts = (patient, *related.linked, *related.possible)
         is_teenager = self._release_policies.guardians.hides_topics_from(reader, patient)
@@ -174,20 +172,25 @@ class WithheldRecords:
 
         def cause_of(record: bytes) -> WithheldCause | None:
             try:
-                policy = policies.of_record(record, facts_of(record))
+                policy = decisions.policy_of(record)
             except VaultUnreachableError:
                 return "closed"  # Its content may have a label for guardians.
             if policy.for_guardian():
                 return "closed"
-            code = classes.decide(reader, RecordReleasePolicy.for_delegate, policy, *about)
+            code = decisions.decide(policy)
             if code == RAW_MESSAGE:
                 return "silent"
             # Without an exclusion, a doubt hides nothing: the read reports it.
             is_hidden = code in (DENIED, ONLY_A_COPY) or (is_bound and code in (IN_DOUBT, ERASED))
             return "excluded" if is_hidden and not self._stays_listed(record, code) else None
 
-        if is_bound or is_other_persons_guardian(context.state, patient, reader):
-            withheld = tuple((each, cause) for each in self._held_in(request) if (cause := cause_of(each)))
+        is_guardian = is_other_persons_guardian(context.state, patient, reader)
+        if is_bound or is_guardian:
+            # Labels for guardians, and doubts, belong to single records.
+            has_groups = not (is_guardian or policies.is_restricted(patient))
+            known = self._causes_by_groups(patient, policies, decisions) if has_groups else {}
+            causes = ((each, known[each] if each in known else cause_of(each)) for each in self._held_in(request))
+            withheld = tuple((each, cause) for each, cause in causes if cause)
             is_limited = is_teenager or any(cause != "silent" for _, cause in withheld)
             return WithheldResponse("some" if is_limited else "all", withheld)
         if request.asked_for != "delegate-list":
@@ -196,6 +199,19 @@ class WithheldRecords:
         groups = self._index.groups_of(patient)
         messages = self._originals.select_messages(groups, conversions, lambda each: cause_of(each) == "silent")
         return WithheldResponse("all", tuple((each, "silent") for each in messages))
+
+    def _causes_by_groups(
+        self, patient: bytes, policies: RequestPolicies, decisions: ChartDecisions
+    ) -> dict[bytes, WithheldCause | None]:
+        """Decide about the records that need no policy of their own. "No known allergy" does: another may be hidden."""
+        chart = self._by_groups(patient, policies, decisions)
+        is_open = chart.open_by_group()
+        causes = dict[bytes, WithheldCause | None]()
+        for key, group in self._index.groups_of(patient).items():
+            if key.category != "allergy":
+                causes |= dict.fromkeys(is_open.intersection(group))
+            causes |= dict.fromkeys(filter(chart.is_denied_by_group, group), "excluded")
+        return causes
 
     def _entries_in(self, request: WithheldRequest) -> list[tuple[bytes, RecordEntry]]:
         entries = ((record, RECORDS.get(self._context.state, record)) for record in request.records)

@@ -126,7 +126,9 @@ async def test_deciding_by_groups_refuses_just_what_deciding_each_record_does(to
         permitted = filter(each.is_permitted_by_ledger, versions)
         expected = {record for record in permitted if each.refusal_of(record) in SILENT}
         index = north.record_search.index
-        chart = ChartRefusals(north.context, north.held_records, index, policies, patient=PIA.key, reader=reader.key)
+        about = (north.context, north.held_records)
+        by_groups = SearchDecisions(*about, policies, PIA.key, reader.key)
+        chart = ChartRefusals(*about, index, policies, patient=PIA.key, decisions=by_groups)
         assert chart.among(versions).keys() == expected
         assert {*chart.of_current_records()} <= expected
         return len(expected)

@@ -101,6 +101,7 @@ async def test_a_silent_custodian_adds_no_hidden_record_to_a_list_but_a_gap(nort
         about = RecordMetadata(patient=ada.key, categories=("procedure",), days=(day, day))
         await north.node.uploads.upload(content_of(f"A cast on {day}.".encode()), about)
     await south.admit("901", "Ada Berg", national="X123")
+    assert await south.see("901", DIAGNOSIS) == []
     march = provision("deny", days=Period(2026_03_01, 2026_03_31))
     assert north.region.chain.do("consent.exclude", Exclude(march, False), [ada], "north").code == "ok"
     assert len((await south.list_records(ada.key))["records"]) == 1

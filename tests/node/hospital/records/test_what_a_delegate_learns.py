@@ -338,19 +338,20 @@ async def test_only_the_hospitals_of_the_delegate_and_of_the_chart_are_told(case
     assert [each and each.records for each in told] == [((march, "excluded"),), None]
 
 
-async def test_a_list_and_a_trail_load_each_policy_once_and_none_if_nothing_can_be_hidden(case, monkeypatch):
+async def test_lists_and_a_trail_load_one_policy_for_like_records_and_none_if_nothing_can_be_hidden(case, monkeypatch):
     await delegate(case)
-    case.records = {f"note {each}": await case.file(f"Note {each}.".encode()) for each in range(6)}
+    case.records = {
+        f"result {each}": await case.add({"resourceType": "Observation", "id": str(each)}) for each in range(6)
+    }
     loaded = []
     load = ReleasePolicyFactory._of_record
     monkeypatch.setattr(ReleasePolicyFactory, "_of_record", lambda *given: loaded.append(given[-2]) or load(*given))
     await case.ask(f"/v1/audit/patients/{encode_did(PIA.key)}")
     assert loaded == []
 
-    await case.hide(practitioners=(DAD.key,))
-    await case.learn("south")
+    case.do("consent.exclude", Exclude(provision("deny", practitioners=(DAD.key,), categories=("imaging",)), False))
 
-    assert sorted(loaded) == sorted(case.records.values())
+    assert ((await case.learn("south"))["trail"], len(loaded)) == (case.records.keys(), 1)
 
 
 @pytest.mark.parametrize("reader", [excluded, of_teenager, later])
@@ -371,4 +372,4 @@ async def test_the_requests_of_the_previous_release_name_what_is_hidden(case, re
     learned = await case.learn("south")
 
     assert hidden.isdisjoint(learned["list"] | learned["trail"] | learned["one record"])
-    assert learned["list"] >= outputs(column(reader))["list"]
+    assert learned["list"] >= outputs(column(reader))["export"]
