@@ -57,7 +57,8 @@ def widen_and_undo_after_a_call(pc, pilot):
     pc.see(".recall:first-of-type .patient.done", "Omar Haddad did this")
 
     Trade(pilot).do("north", "undo-recall", wider["recall"])
-    pc.press(".recall + .recall .origin button", "Entered by mistake")
+    pc.see(".recall:only-of-type", "Notice D-17")
+    pc.press(".origin button", "Entered by mistake")
     pc.press(".origin .grave")
     callback = pc.see(".callback:not(.done)", ROSAS_PHONE)
     assert "Told her to stop" in callback

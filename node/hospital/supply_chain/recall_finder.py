@@ -2,6 +2,8 @@
 
 import logging
 
+from msgspec.structs import replace
+
 from caretrace.protocol.product import LotRecalled, lot_id
 from caretrace.protocol.product_state import LOTS, SERIES
 from node.hospital.supply_chain.labels import normalise_lot, shorter_lots
@@ -67,7 +69,8 @@ class RecallFinder:
         recalls = []
         for local in combinations:
             reasons = (*stated, *sorted(each.reason or "" for each in local))
-            recalls.append(LotRecall(gtin, lot, level, series, [*dict.fromkeys(filter(None, reasons))], local))
+            codes = [*dict.fromkeys(filter(None, reasons))]
+            recalls.append(LotRecall(gtin=gtin, lot=lot, ledger_level=level, series=series, reasons=codes, local=local))
         return recalls
 
     def level_of_packs(self, recall: LotRecall) -> int | None:
@@ -132,7 +135,7 @@ class RecallFinder:
         in_force = [each for each in entered if not each.undone_ms]
         past = (each for each in past_combinations(entered) if each != in_force)
         recall, *earlier = self._with_ledger(gtin, lot, [in_force, *past])
-        return recall._replace(earlier=tuple(earlier))
+        return replace(recall, earlier=tuple(earlier))
 
     def _lots_recalled_on_ledger(self) -> set[tuple[str, str]]:
         if (recalled := LedgerIndex(self._ledger).find_recalled_lots()) is not None:

@@ -7,7 +7,8 @@ Example: one hip of a lot is recalled. A patient whose implant was recorded with
 """
 
 from collections.abc import Callable
-from typing import NamedTuple
+
+import msgspec
 
 from caretrace.protocol.product_state import SeriesEntry
 from node.hospital.supply_chain.labels import normalise_lot
@@ -18,7 +19,7 @@ UnitLookup = Callable[[GivenItem], list[bool]]
 """Tells for each unit on the ledger that has an item's serial number whether it is recalled."""
 
 
-class LotRecall(NamedTuple):
+class LotRecall(msgspec.Struct, frozen=True, kw_only=True):
     """All recalls of one lot together. The ledger has a class only for a whole lot, and single packs in ``series``.
 
     ``earlier`` has the same lot under each combination of local recalls that has been in force.

@@ -146,6 +146,8 @@ class RecallTaskList:
     def _load(self, recall: LotRecall, held: dict[bytes, Runs], stored: list[GivenItem]) -> _LotWork:
         inputs = (
             (recall, held, stored),
+            # The recall of another reading of a scanned lot decides about callbacks.
+            self._finder.local.of_product(recall.gtin) if recall.earlier else None,
             [list(self._context.ledger.trail(series)) for series in recall.series],
             self._stock_store.catalog.product(recall.gtin),
             self._stock_store.recalls.revision(recall.series),
@@ -247,21 +249,26 @@ class RecallTaskList:
     def _callbacks_after_undo(
         self, recall: LotRecall, contacts: LotContacts, items: list[GivenItem]
     ) -> list[RecallTask]:
-        """Return a task for each patient who was called, and whom no recall of this lot names any more."""
+        """Return a task for each patient who was called, and whose packs of this lot no recall names any more."""
         if not any(each.undone_ms for version in recall.earlier for each in version.local):
             return []
         tasks = []
         for patient, entries in self._by_chart(items).items():
             did = encode_did(patient)
             shown = [each for each in entries if self._implants.name_patient(each)]
-            is_named = any(self._finder.involvement(recall, each) for each in entries)
-            if shown and not is_named and (last := contacts.last_contact("patient", did)):
+            last = contacts.last_contact("patient", did) if shown else None
+            if last and not any(self._is_named(recall, each) for each in entries):
                 task = contacts.callback_task(did, last)
                 task.packs = _show_packs([each for each in shown if each.is_in_recalls]) or UNSET
                 task.lot = contacts.spelling(last.version)
                 task.entered_as = [each.id for each in _naming(last.version, shown)]
                 tasks.append(task)
         return tasks
+
+    def _is_named(self, recall: LotRecall, item: GivenItem) -> bool:
+        """A scanned lot may have several readings, and each has its own recalls."""
+        recalls = (recall, *self._finder.recalls_about(item.gtin, item.lot, item.is_verified))
+        return any(self._finder.involvement(each, item) for each in recalls)
 
 
 def _naming(recall: LotRecall, items: list[GivenItem]) -> list[LocalRecall]:

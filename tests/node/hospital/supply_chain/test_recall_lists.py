@@ -145,3 +145,18 @@ def test_a_task_that_opens_again_says_who_made_the_last_call(pharmacy):
 
     task = pharmacy.tasks()[PACKS["1"]]
     assert (task.done, task.contacted_by) == (None, encode_did(PHARMACIST))
+
+
+def test_nobody_is_told_that_her_pack_is_fine_while_another_reading_of_its_lot_is_recalled(pharmacy):
+    otto = encode_did(OTTO.key)
+    scanned = goods.Dispense(gtin=GTIN, lot="24A2107", patient=otto, unverified=True)
+    pharmacy.traders.run(lambda: record_or_submit(scanned, pharmacy.west))
+    mistyped = pharmacy.enter(notice_of("24A"))
+    pharmacy.finish(bytes.fromhex(pharmacy.tasks()["24A", otto].task))
+
+    right = pharmacy.enter(notice_of("24A2107"))
+    pharmacy.west.local_recalls.undo(mistyped, PHARMACIST)
+    assert [task.kind for task in pharmacy.tasks().values()] == ["patient"]
+
+    pharmacy.west.local_recalls.undo(right, PHARMACIST)
+    assert [task.kind for task in pharmacy.tasks().values()] == ["callback"]

@@ -23,7 +23,8 @@ def notice(*serials, level=2):
 
 
 def recall(*notices, level=None, recalled=()):
-    return LotRecall(GTIN, LOT, level, {b"1": series(), b"2": series(*recalled)}, [], [*notices])
+    all_series = {b"1": series(), b"2": series(*recalled)}
+    return LotRecall(gtin=GTIN, lot=LOT, ledger_level=level, series=all_series, reasons=[], local=[*notices])
 
 
 WHOLE_LOT = recall(level=1)
