@@ -47,8 +47,6 @@ RELEASE_0_13_3 = "a7173f644"
 """Release 0.13.3, the first with a journal. It knows protocol version 9 only as a draft."""
 RELEASE_0_14 = "394fc516e"
 """Release 0.14.0. It knows protocol version 9."""
-RELEASE_0_14_1 = "5e3af9ec8"
-"""Release 0.14.1, the last with the formats of 0.14.0."""
 RELEASE_0_15 = "7ff7f00c9"
 """The build that has stored the homes of 0.15.0, with store 7, backup set 9 and journal 2."""
 PREVIOUS = "1ab04fd16"
@@ -69,7 +67,6 @@ COMMITS = {
     RELEASE_0_13: "65d1e874b174f461cf5bcc430053aabb1cd1deb2",
     RELEASE_0_13_3: "a7173f64480a2a47877da02271e42ca1efe6a37f",
     RELEASE_0_14: "394fc516eaae7bf6dc3b88d407b67059c85ba314",
-    RELEASE_0_14_1: "5e3af9ec81bdf35329432aa78436f1a9162fd4a8",
     RELEASE_0_15: "7ff7f00c91c0797ca7532e0f27a9370aa596f113",
     PREVIOUS: "1ab04fd162d6c7f1c54c174852eaaa1c82e2dbee",
 }
