@@ -150,9 +150,12 @@ class Scene:
         self.ehr.backed_up = len(self.ehr.messages)
 
     async def is_healthy(self) -> bool:
-        exit_code, _ = await self.town.run("health", self.at)
-        self.judge.check_report(self.at, "health", is_good=not exit_code)
-        return not exit_code
+        _, health = await self.town.run("health", self.at)
+        # A story's gateway is only called, and never reports to its node. That fault must not hide a loss.
+        faults = {each["code"] for each in health.get("faults", ())} - {"gateway_down"}
+        is_good = health.get("ready", False) and not faults
+        self.judge.check_report(self.at, "health", is_good=is_good)
+        return is_good
 
     def concerns_the_hospital(self) -> None:
         self.concerned = [each for each in self.world.people if self.at in each.numbers]
