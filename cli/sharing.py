@@ -20,9 +20,8 @@ from cli.service import BackgroundProcess, home_and_service, node_arguments
 from cli.session import find_running_settings
 from cli.summary import format_list
 from cli.voting import fetch_proposals, find_standing_proposal
-from node.settings.config import parse_config
+from node.settings.config import ALL_TREATING, parse_config
 from node.settings.home import Home, load_config
-lazy from node.hospital.ehr.identity.partners import ALL_TREATING
 
 ABOUT_SHARING = (
     "If hospitals share for treatment, clinicians read an admitted patient's records at the other hospitals without a "

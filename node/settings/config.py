@@ -26,6 +26,8 @@ from node.summary_definition import EHR_SEARCHES
 
 ENVIRONMENT_PREFIX = "CARETRACE_"
 REACH_MAX = 256
+ALL_TREATING = "*"
+"""In ``discovery_partners``: all members that treat patients, also later ones. No member can have this name."""
 _MIB = 1 << 20
 _BUCKET = r"\As3://[a-z0-9][a-z0-9.-]{1,61}[a-z0-9](/[A-Za-z0-9_-][A-Za-z0-9._-]*)*/?\Z"
 _HOST_NAME = re.compile(r"\A[A-Za-z0-9](?:[A-Za-z0-9.-]{0,251}[A-Za-z0-9])?\Z")

@@ -28,7 +28,7 @@ from cli.sharing import (
 )
 from cli.summary import StatusMark, Summary
 from cli.voting import approve_if_needed
-from node.hospital.ehr.identity.partners import ALL_TREATING
+from node.settings.config import ALL_TREATING
 from node.settings.home import load_config
 
 

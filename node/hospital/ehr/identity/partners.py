@@ -11,9 +11,7 @@ from caretrace.protocol.declaring import StateReader
 from node.conditions import report_condition
 from node.ledger.contracts.entries import MEMBER_NAMES, MEMBERS, latest_successor_or_self
 from node.ledger.contracts.treatment import other_treating_members
-
-ALL_TREATING = "*"
-"""Stands for all members that treat patients, also those that join later. No member can have this name."""
+from node.settings.config import ALL_TREATING
 
 
 def partners_of(state: StateReader, member: str, setting: Sequence[str]) -> set[str]:
