@@ -80,7 +80,7 @@ class CliNodeLocator(NodeAndWalletLocator):
     def _usual_homes(self) -> tuple[Path, ...]:
         """For root, the home of the installed service comes first."""
         service = find_installed_service(NODE) if os.geteuid() == 0 else None
-        return tuple(filter(None, (service and service.home, default_node_home())))
+        return (service.home, default_node_home()) if service and service.home else (default_node_home(),)
 
     @override
     def choose_node(self) -> LocalNode | NodeUrl:
