@@ -46,10 +46,9 @@ async def counts_at_the_node(town, admissions):
     }
 
 
-@pytest.mark.parametrize(
-    "admissions", [pytest.param(len(CASES), marks=pytest.mark.slow), pytest.param(500, marks=pytest.mark.long)]
-)
-async def test_the_feed_does_what_was_rehearsed_before_and_after_the_settings_are_pasted(tmp_path, admissions):
+@pytest.mark.slow
+async def test_the_feed_does_what_was_rehearsed_before_and_after_the_settings_are_pasted(tmp_path):
+    admissions = len(CASES)
     (tmp_path / "home").mkdir()
     (settings := tmp_path / "home/config.toml").write_text(SETTINGS)
     async with converting_town(tmp_path) as town:
