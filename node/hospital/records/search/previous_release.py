@@ -66,18 +66,25 @@ class _HiddenRecordsResponse(Value, frozen=True):
     records: tuple[Bytes32, ...]
 
 
-def _about_records[T](name: str, response: Form[T], if_malformed: T) -> PeerRpcMethod[UnlistedRequest, T]:
-    request = Form(UnlistedRequest, RECORDS_MAX * 64)
-    return PeerRpcMethod(name, request, response, TIMEOUT_S, lambda _: if_malformed, priority=Priority.READER)
-
-
+_REQUEST: Form[UnlistedRequest] = Form(UnlistedRequest, RECORDS_MAX * 64)
 _IDS: Form[tuple[bytes, ...]] = Form(tuple[Bytes32, ...], RECORDS_MAX * 64)
-_UNLISTED: Form[UnlistedResponse | None] = Form(UnlistedResponse | None, RECORDS_MAX * 64)
-_TYPES: Form[tuple[str, ...]] = Form(WithheldTypes, 8 << 10)
-UNLISTED_SERVICE = _about_records("custody.unlisted", _UNLISTED, None)
-SILENT_REFUSALS_SERVICE = _about_records("custody.raw_messages", _IDS, ())
-WITHHELD_TYPES_SERVICE = _about_records("custody.withheld_types", _TYPES, ())
-HIDDEN_FROM_DELEGATE_SERVICE = _about_records("custody.hidden_from_delegate", _IDS, ())
+UNLISTED_SERVICE: PeerRpcMethod[UnlistedRequest, UnlistedResponse | None] = PeerRpcMethod(
+    "custody.unlisted",
+    _REQUEST,
+    Form(UnlistedResponse | None, RECORDS_MAX * 64),
+    TIMEOUT_S,
+    lambda _: None,
+    priority=Priority.READER,
+)
+SILENT_REFUSALS_SERVICE: PeerRpcMethod[UnlistedRequest, tuple[bytes, ...]] = PeerRpcMethod(
+    "custody.raw_messages", _REQUEST, _IDS, TIMEOUT_S, lambda _: (), priority=Priority.READER
+)
+WITHHELD_TYPES_SERVICE: PeerRpcMethod[UnlistedRequest, tuple[str, ...]] = PeerRpcMethod(
+    "custody.withheld_types", _REQUEST, Form(WithheldTypes, 8 << 10), TIMEOUT_S, lambda _: (), priority=Priority.READER
+)
+HIDDEN_FROM_DELEGATE_SERVICE: PeerRpcMethod[UnlistedRequest, tuple[bytes, ...]] = PeerRpcMethod(
+    "custody.hidden_from_delegate", _REQUEST, _IDS, TIMEOUT_S, lambda _: (), priority=Priority.READER
+)
 CLOSED_SERVICE: PeerRpcMethod[_HiddenRecordsRequest, _HiddenRecordsResponse | None] = PeerRpcMethod(
     "custody.closed_to_guardian",
     Form(_HiddenRecordsRequest, 128),
@@ -106,7 +113,8 @@ async def _ask_for_clinician(context: MemberContext, member: str, request: Withh
     if (response := await UNLISTED_SERVICE.request(context.peers, member, asked)) is None:
         return None
     silent = await SILENT_REFUSALS_SERVICE.request(context.peers, member, asked) if asked.records else ()
-    causes = dict[bytes, WithheldCause].fromkeys(silent, "silent") | dict(response.unlisted)
+    causes: dict[bytes, WithheldCause] = dict.fromkeys(silent, "silent")
+    causes.update(response.unlisted)
     in_doubt = tuple(each for each in asked.records if causes.get(each) == "in_doubt")
     about_types = replace(asked, records=in_doubt)
     types = await WITHHELD_TYPES_SERVICE.request(context.peers, member, about_types) if in_doubt else ()
@@ -143,7 +151,9 @@ async def _ask_for_delegate(context: MemberContext, member: str, request: Withhe
         is_teenager = closed.by_age
     scope: ListingScope = "some" if causes or is_teenager else "all"
     # It does not judge its copies.
-    return WithheldResponse(scope, (*(dict[bytes, WithheldCause].fromkeys(copies, "excluded") | causes).items(),))
+    for record in copies:
+        causes.setdefault(record, "excluded")
+    return WithheldResponse(scope, (*causes.items(),))
 
 
 def _held_by(state: StateReader, member: str, patient: bytes) -> tuple[list[bytes], list[bytes]]:
