@@ -66,9 +66,13 @@ NOTHING_HIDDEN = HiddenRecords()
 
 
 class _Cached(NamedTuple):
-    """``basis`` has the ledger's entries that change with each record, rule and appointment."""
+    """``basis`` has the ledger's entries that change with each record, rule and appointment.
+
+    With a ``height``, the answer ends at the next block.
+    """
 
     basis: tuple[object, ...]
+    height: int | None
     has_messages: bool
     hidden: HiddenRecords
     until_s: float
@@ -93,19 +97,25 @@ class DelegateFilter:
             return NOTHING_HIDDEN
         height = self._context.ledger.head.height
         is_judged = is_bound or is_other_persons_guardian(state, patient, reader)
-        # Otherwise the question is cheap, and any block may bring an exclusion in another of her charts.
-        basis = (person, DELEGATIONS.get(state, patient, reader), is_bound, None if is_judged else height)
+        basis = (person, DELEGATIONS.get(state, patient, reader), is_bound)
         now_s = trio.current_time()
         last = self._answers.get((patient, reader))
-        if last is None or last.basis != basis or last.until_s <= now_s or (for_list and not last.has_messages):
+        is_fresh = last is not None and last.basis == basis and last.height in (None, height) and now_s < last.until_s
+        if last is None or not is_fresh or (for_list and not last.has_messages):
             request = WithheldRequest(patient, reader, height, "delegate-list" if for_list else "delegate")
-            hidden = await self._ask_holders(request, person.newest_record, is_bound=is_bound)
-            last = _Cached(basis, for_list or is_judged, hidden, trio.current_time() + FRESH_S)
+            hidden, have_all_answered = await self._ask_holders(request, person.newest_record, is_bound=is_bound)
+            # Any block may bring an exclusion in another of her charts. So a question is repeated if that is cheap:
+            # no record is judged, and no custodian makes the reader wait in vain.
+            at_height = height if have_all_answered and not is_judged else None
+            last = _Cached(basis, at_height, for_list or is_judged, hidden, trio.current_time() + FRESH_S)
             self._answers = {key: each for key, each in self._answers.items() if now_s < each.until_s}
             self._answers[patient, reader] = last
         return last.hidden
 
-    async def _ask_holders(self, request: WithheldRequest, newest: bytes | None, *, is_bound: bool) -> HiddenRecords:
+    async def _ask_holders(
+        self, request: WithheldRequest, newest: bytes | None, *, is_bound: bool
+    ) -> tuple[HiddenRecords, bool]:
+        """Also return whether each custodian that is still a member has answered."""
         state = self._context.state
         acting_for = cache(partial(active_member_or_successor, state=state))
         custodians = {*map(acting_for, CUSTODIANS.get(state, request.patient))}
@@ -157,7 +167,7 @@ class DelegateFilter:
                 newest=newest,
             )
 
-        return await in_thread(join, reads_only=True)
+        return await in_thread(join, reads_only=True), custodians - {None} <= answers.keys()
 
     async def _ask(self, members: Iterable[str], request: WithheldRequest) -> dict[str, WithheldResponse]:
         names = sorted(members)

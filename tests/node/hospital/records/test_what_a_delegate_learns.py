@@ -18,7 +18,7 @@ from caretrace.protocol.people import AppointGuardian, Delegate
 from caretrace.protocol.record import HoldRecord, RequestErasure
 from caretrace.protocol.transaction import derived_id
 from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
-from node.hospital.member.custodian import ReleaseRefusedError, UnknownServiceError
+from node.hospital.member.custodian import PeerUnreachableError, ReleaseRefusedError, UnknownServiceError
 from node.hospital.records.ingest.planner import IngestItem
 from node.hospital.records.ingest.request import IMPORT, IngestEntry, IngestOptions
 from node.hospital.records.ingest.service import IngestService
@@ -34,7 +34,7 @@ from tests.support.fixtures.unclaimed_charts_api_fixtures import PIA
 from tests.support.hospitals import content_of
 from tests.support.provisions import provision
 from tests.support.signing_clients import By, letting_people_in
-from tests.support.small_ledger import service
+from tests.support.small_ledger import Actor, service
 
 PICTURE = b"\x89PNG\r\n\x1a\n" + bytes(64)
 MARCH = Period(2026_03_01, 2026_03_31)
@@ -352,6 +352,27 @@ async def test_lists_and_a_trail_load_one_policy_for_like_records_and_none_if_no
     case.do("consent.exclude", Exclude(provision("deny", practitioners=(DAD.key,), categories=("imaging",)), False))
 
     assert ((await case.learn("south"))["trail"], len(loaded)) == (case.records.keys(), 1)
+
+
+async def test_a_list_waits_only_once_for_a_custodian_that_hangs_while_blocks_arrive(case, monkeypatch):
+    await delegate(case)
+    record = await case.file(b"A clinic note.")
+    send = case.south.peers.request
+    waits = []
+
+    async def hanging(member, name, *more):
+        if name != "custody.withheld":
+            return await send(member, name, *more)
+        waits.append(member)
+        case.chain.register(Actor(f"newcomer {len(waits)}"))
+        raise PeerUnreachableError("no answer within 5 s")
+
+    monkeypatch.setattr(case.south.peers, "request", hanging)
+    async with letting_people_in(services_of(case.south, case.chain), case.folder / "people.sock") as client:
+        query = {"patient": encode_did(PIA.key), "overview": "document"}
+        overview = await client.get("/v1/records", params=query, auth=By(DAD))
+
+    assert (IdKind.RECORD.id(record) in overview.text, waits) == (True, ["north"])
 
 
 @pytest.mark.parametrize("reader", [excluded, of_teenager, later])
