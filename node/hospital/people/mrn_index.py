@@ -303,6 +303,11 @@ class MrnIndex:
                 came_with = tuple(names[each] for each in old._about(mrn).came_with if each in names)
                 self._info.put(renamed, _MrnInfo(came_with=came_with))
             self.store_traits(patient, [renamed], traits)
+            # The former charts have the first copies of her moved records, which her erasures must find.
+            if old.moves(mrn) and self.owner(renamed) == patient:
+                about = self._about(renamed)
+                moves = sorted(dict.fromkeys((*about.moves, *old.moves(mrn))), key=lambda each: each.cause.time_ms)
+                self._info.put(renamed, replace(about, moves=(*moves,)))
             if renamed == mrn and (former := old._about(mrn).replaces):
                 self.record_renumbering(former, mrn)
             if renamed == mrn and (survivor := old._about(mrn).merged_into):

@@ -21,6 +21,7 @@ from node.hospital.member.workers import SingleJobWorker
 from node.hospital.people.mrn_index import MRN_MOVES
 from node.hospital.records.derivation.converter import ConversionWorker
 from node.hospital.records.ingest.request import IngestComponents
+from node.hospital.records.release.policy_factory import ReleasePolicyFactory
 from node.hospital.records.store.erasure import has_member_confirmed_destruction
 from node.hospital.records.store.search_index import erase_search_index
 from node.hospital.vault.lru_cache import BoundedCache
@@ -41,8 +42,15 @@ class FirstCopyEraser(SingleJobWorker):
     needs_current_ledger = True
     retry_s = 3600.0
 
-    def __init__(self, context: MemberContext, components: IngestComponents, conversions: ConversionWorker) -> None:
+    def __init__(
+        self,
+        context: MemberContext,
+        components: IngestComponents,
+        conversions: ConversionWorker,
+        release_policies: ReleasePolicyFactory,
+    ) -> None:
         super().__init__(context)
+        self._is_misfiled = release_policies.is_misfiled
         self._components = components
         self._conversions = conversions
         self._data_keys = components.fact_store.data_keys
@@ -84,7 +92,7 @@ class FirstCopyEraser(SingleJobWorker):
         for each in reached:  # The list grows while it is read.
             versions = (earlier for first in moves.get(each, ()) for earlier in load_versions(state, first))
             # A record that has moved back goes on in later versions, which are not blocked.
-            reached += [copy for copy in versions if copy not in reached and self._components.holds.is_misfiled(copy)]
+            reached += [copy for copy in versions if copy not in reached and self._is_misfiled(copy)]
         return [*filter(self._data_keys.has, reached[1:])]
 
     def _moves_into(self, chart: bytes) -> Mapping[bytes, Sequence[bytes]]:

@@ -1,10 +1,13 @@
 """The erasure of a record that has moved to another chart destroys what the move has left behind."""
 
+from unittest.mock import patch
+
 import pytest
 import trio
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.record import RequestErasure, RetainRecord
+from node.hospital.records.release.chart_holds import ChartHolds
 from node.hospital.records.store.derivation_table import iter_chart_versions
 from node.hospital.records.store.erasure import has_member_confirmed_destruction
 from node.ledger.contracts.record_state import load_versions
@@ -55,6 +58,16 @@ async def test_an_erasure_destroys_the_first_copy_and_no_other_and_that_is_no_lo
     assert (len(letter), len(first_copies)) == (2, 4)  # A withdrawal repeats the content.
     assert kept_in(north, duplicate) == [each for each in first_copies if each not in letter]
     assert not (await trio.to_thread.run_sync(north.node.vault_verifier.run, lambda *_: None)).damaged
+
+
+@in_region
+async def test_an_erasure_destroys_a_first_copy_that_has_no_hold_as_before_release_0_7_0(north):
+    with patch.object(ChartHolds, "mark_misfiled"):
+        ada, duplicate = await with_moved_letters(north)
+
+    assert await erase(north, ada, *kept_in(north, ada.key))
+
+    assert kept_in(north, duplicate) == []
 
 
 @in_region
