@@ -73,7 +73,7 @@ def recall_all_lots(
         "dry_run": dry_run,
     }
     if dry_run or (due and not yes):
-        reach = (f"Lot {each.lot}: {line}" for each in recalls for line in describe_reach(each))
+        reach = (printable(f"Lot {each.lot}: {line}") for each in recalls for line in describe_reach(each))
         preview = "\n".join([_describe(found, due, terms), *reach, _LATER_LOTS])
         if dry_run:
             return CommandResult(fields, f"{preview}\nNothing was recalled: this was a dry run.")
@@ -92,11 +92,11 @@ def recall_all_lots(
 def _describe(found: ProductLots, due: list[ProductLot], terms: Recall) -> str:
     packs = format_count(sum(each.packs for each in due), "pack")
     sentence = f"This recalls {packs} in {format_count(len(due), 'lot')} of {found.gtin}, class {terms.level}."
-    return "\n".join([_format_lots(found.lots), "", sentence, *([] if found.complete else [_INCOMPLETE])])
+    return "\n".join([_format_lots(found.lots), "", printable(sentence), *([] if found.complete else [_INCOMPLETE])])
 
 
 def _confirm(preview: str) -> None:
-    click.echo(printable(preview), err=True)
+    click.echo(preview, err=True)
     if not should_confirm(yes=False):
         raise usage_error(
             "nothing was recalled: there is no terminal to ask for confirmation", "read it, then give --yes"

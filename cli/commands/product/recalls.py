@@ -237,7 +237,7 @@ def _format_lots(lots: list[PacksOfLot]) -> str:
 def _enter_recall(session: Session, notice: PublishedRecall, *, is_confirmed: bool) -> CommandResult:
     if not (is_confirmed or notice.dry_run):
         preview, _ = call_operation(session, ENTER_RECALL, replace(notice, dry_run=True))
-        click.echo(printable(f"{_format_matches(preview)}\n"), err=True)
+        click.echo(f"{_format_matches(preview)}\n", err=True)
         if not sys.stdin.isatty():
             raise usage_error(
                 "nobody was told: there is no terminal to ask for confirmation", "read it, then give --yes"
@@ -252,7 +252,7 @@ def _enter_recall(session: Session, notice: PublishedRecall, *, is_confirmed: bo
 
 
 def _format_matches(matches: RecallMatches) -> str:
-    name = matches.product.name if matches.product else matches.gtin
+    name = printable(matches.product.name if matches.product else matches.gtin)
     recipients = f"{format_count(matches.patients, 'patient')} and {format_count(matches.wards, 'ward')}"
     parts = [
         f"{format_count(matches.packs, 'pack')} of {name} went to {recipients}.",
@@ -261,7 +261,8 @@ def _format_matches(matches: RecallMatches) -> str:
     if matches.all_lots:
         parts.append("The recall names all lots. It also stops lots that this hospital has not recorded yet.")
     if matches.other_products:
-        parts.append(f"Not included, but in the list or with the same lots: {', '.join(matches.other_products)}.")
+        others = printable(", ".join(matches.other_products))
+        parts.append(f"Not included, but in the list or with the same lots: {others}.")
     return "\n\n".join(parts)
 
 

@@ -91,7 +91,7 @@ class SuspectReportStore:
         """Store a report. Return it, or the one of this day that it repeats; None if the day's share is used up."""
         key = f"{member} {now_s // _DAY_S}".encode()
         with self._changing:
-            stored = self._rows.get(key) or []
+            stored: list[StoredSuspectReport] = self._rows.get(key) or []
             for each in stored:
                 if (each.report.label, each.report.verdict) == (report.label, report.verdict):
                     return each.report
