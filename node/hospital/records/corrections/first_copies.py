@@ -24,6 +24,7 @@ from node.hospital.records.ingest.request import IngestComponents
 from node.hospital.records.release.policy_factory import ReleasePolicyFactory
 from node.hospital.records.store.erasure import has_member_confirmed_destruction
 from node.hospital.records.store.search_index import erase_search_index
+from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.hospital.vault.lru_cache import BoundedCache
 from node.ledger.contracts.entries import PEOPLE
 from node.ledger.contracts.record_state import holder_entries_of, load_holders, load_versions, require_record
@@ -59,7 +60,12 @@ class FirstCopyEraser(SingleJobWorker):
 
     async def destroy_dependants(self, version: bytes) -> bool:
         """Destroy what is derived from a version, and its first copies. Return False if that must be tried again."""
-        copies = await in_thread(self._first_copies, version, reads_only=True)
+        try:
+            copies = await in_thread(self._first_copies, version, reads_only=True)
+        except (RowDamagedError, DataKeyDamagedError) as error:
+            # Other patients' erasures must go on.
+            log.error("record %s is not erased while the moves of its chart cannot be read: %s", version.hex(), error)
+            return False
         if retained := next(filter(self._is_retained, copies), None):
             log.warning("record %s is not erased while its first copy %s is retained", version.hex(), retained.hex())
             return False

@@ -7,9 +7,11 @@ import trio
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.record import RequestErasure, RetainRecord
+from node.hospital.people.record_provenance import RecordProvenance
 from node.hospital.records.release.chart_holds import ChartHolds
 from node.hospital.records.store.derivation_table import iter_chart_versions
 from node.hospital.records.store.erasure import has_member_confirmed_destruction
+from node.hospital.vault.errors import DataKeyDamagedError
 from node.ledger.contracts.record_state import load_versions
 from node.settings.config import EhrSettings
 from tests.support.small_ledger import service
@@ -121,6 +123,22 @@ async def test_an_erasure_stays_open_while_a_law_retains_the_first_copy(north):
     assert not await erase(north, ada, kept_in(north, ada.key)[0])
 
     assert kept_in(north, duplicate) == first_copies
+
+
+@in_region
+async def test_a_damaged_row_of_moves_keeps_only_that_charts_erasure_open(north):
+    ada, _ = await with_moved_letters(north)
+    bob = await north.register_with_key("103", "Bob Lang")
+    await north.add_record(bob.key, "note")
+    await north.region.settle()
+    chain = north.region.chain
+    (note,) = kept_in(north, bob.key)
+    assert chain.do("record.request_erasure", RequestErasure(note), [bob], "north").code == "ok"
+
+    with patch.object(RecordProvenance, "record_move", side_effect=DataKeyDamagedError("a row is damaged")):
+        assert not await erase(north, ada, kept_in(north, ada.key)[0])
+
+    assert has_member_confirmed_destruction(chain.kept.state, "north", note)
 
 
 @in_region
