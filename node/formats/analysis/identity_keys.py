@@ -394,6 +394,7 @@ class DeduplicationKeys(msgspec.Struct, frozen=True, omit_defaults=True, kw_only
         arrival: whether it was compared as a ``delivery``, or a person has ``amended`` the record with it. Empty for
             the corrections of release 0.5.0.
         superseded_by: what has given a document that status: its ``sender``, or the arrival of a ``replacement``.
+        former_content: the ``content`` up to release 0.15.0, if a generated narrative names it. That did not count.
         parts, wholes: the names of its results or attachments, and of the letter that it is the text of.
         follows: the names of its stay and its medicine, whose labels it takes over.
         inserted: the code that its medicine had as a reference, before the Medication was inserted.
@@ -436,6 +437,7 @@ class DeduplicationKeys(msgspec.Struct, frozen=True, omit_defaults=True, kw_only
     references: tuple[str, ...] = ()
     medicine: str = ""
     superseded_by: Literal["", "sender", "replacement"] = ""
+    former_content: str = ""
 
 
 NO_IDENTITY_KEYS = DeduplicationKeys(content="")
@@ -543,6 +545,7 @@ def deduplication_keys_of(resource: Json, system: str = "", url: str = "") -> De
         inserted=f"{RECORD_URN}|{inserted}" if inserted else "",
         references=references,
         superseded_by=_superseded_by(resource),
+        former_content=_former_content(resource),
     )
 
 
@@ -606,7 +609,7 @@ def hash_identifying_texts(keys: DeduplicationKeys, digest: Callable[[str], str]
         **{name: frozenset(map(digest, texts)) for name in (*sets, *relations) if (texts := getattr(keys, name))},
         **{
             name: one(getattr(keys, name))
-            for name in ("content", "day", "moment", "recorded", "details", "value", "inserted")
+            for name in ("content", "day", "moment", "recorded", "details", "value", "inserted", "former_content")
         },
         address=structs.replace(keys.address, name=one(keys.address.name)),
         where=(specimen, site, method),
@@ -671,6 +674,12 @@ def _content(resource: Json) -> Json:
         # It is still the document that the patient may have erased. ``superseded_by`` has its status.
         content["status"] = "current"
     return content
+
+
+def _former_content(resource: Json) -> str:
+    if _object(resource.get("text")).get("status") != "generated" or not name_in_narrative(resource):
+        return ""
+    return _digest(_content({name: each for name, each in resource.items() if name != "text"}))[0]
 
 
 def _held(resource: Json) -> Iterator[str]:
