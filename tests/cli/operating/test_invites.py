@@ -66,7 +66,7 @@ def test_joining_puts_the_network_into_the_home_and_says_what_to_compare(
     assert home.invite_file.read_bytes() == invited.read_bytes()
     assert (answer["chain_id"], answer["inviter"]) == (network.chain.genesis.chain_id.hex(), "north")
     assert answer["service_key"] == of_member("north", "service").key.hex()
-    assert again == answer
+    assert (answer["changed"], again) == (True, answer | {"changed": False})
 
 
 @pytest.mark.parametrize(
