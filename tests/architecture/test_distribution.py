@@ -50,7 +50,7 @@ def test_a_wheel_holds_our_packages_and_what_an_operator_reads_and_nothing_else(
     ours = {str(path.relative_to(ROOT)) for package in PACKAGES for path in files(ROOT / package)}
     shared = {name.partition(".data/data/share/")[2] for name in packed if ".data/data/share/" in name}
     built = {name.removesuffix(".c") + EXTENSION_SUFFIXES[0] for name in ours if name.endswith(".c")}
-    expected = {name for name in ours | built if not name.endswith((".md", ".d.ts"))}
+    expected = {name for name in ours | built if not name.endswith((".md", ".d.ts", ".c"))}
     assert {name for name in packed if ".data/" not in name} == expected
     assert {
         "caretrace/caretrace.service",
