@@ -5,7 +5,8 @@ are read once, and then kept in memory. If their row is damaged, whatever depend
 place could open a chart.
 
 Release 0.15.0 put each unnamed flag on the step ``protected``. The flags that it has *met* stay there until they are
-answered. They are found among the stored flags, and written down before this release stores a flag itself.
+answered. They are found among the stored flags, and written down before this release stores a flag itself. A flag
+that only the other members bring back after a restore counts as met too, because its step is lost.
 """
 
 from collections.abc import Callable, Iterable
@@ -49,6 +50,9 @@ def _names_topic(title: str) -> bool:
 class CodeAnswerStore:
     """The answers of one hospital. The first use of each method blocks on the disk, and raises ``VaultError``."""
 
+    _met_writes = 0
+    """The replay of tombstones writes through an instance of its own, and the others must then read again."""
+
     def __init__(self, data_keys: DataKeyStore, find_stored_flags: Callable[[], Iterable[str]]) -> None:
         """``find_stored_flags`` returns the names of all flags that any patient has, or has had."""
         self._answer_row = _ANSWERS.open(data_keys)
@@ -56,7 +60,8 @@ class CodeAnswerStore:
         self._find_stored_flags = find_stored_flags
         self._lock = RLock()
         self._answers: dict[Question, StoredAnswer] | None = None
-        self._met: frozenset[str] | None = None
+        self._met = frozenset[str]()
+        self._met_read_at = -1
 
     def all(self) -> dict[Question, StoredAnswer]:
         """Return the answers. Each new answer makes a new dictionary."""
@@ -95,16 +100,18 @@ class CodeAnswerStore:
     def met_flags(self) -> frozenset[str]:
         """Return the names of these flags."""
         with self._lock:
-            if self._met is None:
+            if (writes := CodeAnswerStore._met_writes) != self._met_read_at:
                 stored = self._met_row.get(ONLY)
                 self._met = frozenset(self._find_stored_flags()) if stored is None else stored
+                self._met_read_at = writes
             return self._met
 
     def keep_met_flags(self, further: Iterable[str] = ()) -> None:
         """Write them down, so that no later flag counts as one. This blocks."""
-        met = self._met = self.met_flags().union(further)
+        met = self.met_flags().union(further)
         if self._met_row.get(ONLY) != met:
             self._met_row.put(ONLY, met)
+            CodeAnswerStore._met_writes += 1
 
 
 _ANSWERS = ValueFamily(

@@ -34,6 +34,7 @@ from node.hospital.people.opt_out_rules import (
     agree_with_flags,
     apply_choices,
     choices_for_tasks,
+    digest_of,
     refusals_in_force,
 )
 from node.hospital.people.partial_refusals import PartialRefusal, PartialRefusalStore
@@ -44,6 +45,10 @@ from node.hospital.vault.tables import Table
 
 FORMS_COUNTED_MAX = 200
 _OTHER_FORMS = ("further forms",)
+
+
+def _is_answered(choice: PrivacyChoice) -> bool:
+    return any(each.answer for each in choice.asked)
 
 
 class EhrOptOuts:
@@ -70,7 +75,21 @@ class EhrOptOuts:
         if not choices:
             return False
         async with self.recording:
-            return await self._apply(mrns, [*map(self._with_present_answers, choices)])
+            present = [*map(self._with_present_answers, choices)]
+            if any(map(_is_answered, present)):
+                present = await in_thread(self._without_decided, mrns, present, reads_only=True)
+            return await self._apply(mrns, present)
+
+    def _without_decided(self, mrns: Sequence[str], choices: Sequence[PrivacyChoice]) -> list[PrivacyChoice]:
+        """An answer ends no decision of the desk, also not when the EHR repeats that form. This blocks.
+
+        Without a date or a number, a form may be a new one. So it counts.
+        """
+        done = self.tasks.done_of(mrns)
+        opened = self.sources_opened_by_desk(mrns) if done else set()
+        forms = filter(None, (self.choice_of(task) for task in done if task.source in opened))
+        decided = {(each.source, digest_of(each)) for each in forms if each.signature.strip()}
+        return [each for each in choices if not (_is_answered(each) and (each.source, digest_of(each)) in decided)]
 
     def _with_present_answers(self, choice: PrivacyChoice) -> PrivacyChoice:
         """An answer may have come since the message was parsed."""
@@ -129,7 +148,8 @@ class EhrOptOuts:
         """Return the sources despite which the desk has let a patient share. This blocks."""
         ended = {each.source for mrn in mrns for each in self._rows.get(mrn) or () if each.is_ended_by_desk}
         waiting = {task.source for task in self.tasks.waiting_of(mrns)}
-        return (ended | self.tasks.done_sources(mrns)) - waiting - self._protections.opt_out_sources(mrns).keys()
+        done = {task.source for task in self.tasks.done_of(mrns)}
+        return (ended | done) - waiting - self._protections.opt_out_sources(mrns).keys()
 
     async def confirm_opt_out(self, mrns: Sequence[str], task: PartialRefusal) -> None:
         """Store a task's choice as a general refusal, because the desk says that it is one."""

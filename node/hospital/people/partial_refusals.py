@@ -107,9 +107,9 @@ class PartialRefusalStore:
         """Return those of one patient."""
         return [refusal for mrn in mrns for refusal in self._rows.get(mrn) or () if not refusal.is_done]
 
-    def done_sources(self, mrns: Iterable[str]) -> set[str]:
-        """Return the sources of one patient's refusals that the desk has dealt with."""
-        return {refusal.source for mrn in mrns for refusal in self._rows.get(mrn) or () if refusal.is_done}
+    def done_of(self, mrns: Iterable[str]) -> list[PartialRefusal]:
+        """Return one patient's refusals that the desk has dealt with."""
+        return [refusal for mrn in mrns for refusal in self._rows.get(mrn) or () if refusal.is_done]
 
     def is_noted(self, mrn: str, flag: str, time_ms: int) -> bool:
         """Tell whether the desk has read a flag that was set at some time."""

@@ -149,6 +149,7 @@ class PatientProtections:
         self.answers = CodeAnswerStore(data_keys, self._find_flag_names)
         self.forms = forms_of(settings, self.answers)
         self.new_marks = set[str]()
+        self._restored_names = set[str]()
         self.policy_at = settings.policy_at
         self.opt_out_policy = settings.opt_out_policy
         self.unknown_labels = UnknownCodeCounts()
@@ -335,6 +336,16 @@ class PatientProtections:
             self.new_marks |= new_marks
         return bool(changes)
 
+    def restore(self, reported_flags: Sequence[ProtectionFlag]) -> None:
+        """Like ``merge``, for flags that the store may have lost. A new name protects until its answer."""
+        with self._changing:
+            asked = (each for each in reported_flags if each.is_set and self.forms.question_of_flag(each.mark))
+            lost = {name_of_flag(each.mark) for each in asked if each not in self._read(each.mrn)}
+            if names := lost - self._restored_names:
+                self.answers.keep_met_flags(names - self._find_flag_names())
+                self._restored_names |= names
+            self.merge(reported_flags)
+
     def merge(self, reported_flags: Iterable[ProtectionFlag]) -> None:
         """Store the flags that are newer than the stored ones. Their order does not matter."""
         with self.transaction():
@@ -410,11 +421,16 @@ def _has_same_system(mrn: str, other: str) -> bool:
 def _adopt_flags(merger: Merger) -> None:
     own = merger.component(PatientProtections)
     # Only the predecessor knew what its flags mean. They protect until this hospital is asked.
-    own.answers.keep_met_flags(PatientProtections(merger.old)._find_flag_names())
+    old = PatientProtections(merger.old)
+    own.answers.keep_met_flags(old._find_flag_names())
     for flags in PROTECTIONS.open(merger.old).values():
         for flag in flags:
             if flag.is_set:
                 own.set_flags([merger.renamed(flag.mrn)], {flag.reason: True})
+                # Its earlier answer was about its own patients, and the question does not come again.
+                is_answered = not own.forms.names_flag(flag.mark) and own.forms.step_of_flag(flag.mark) == "nothing"
+                if is_answered and _FROM not in flag.reason and old.forms.step_of_flag(flag.mark) != "nothing":
+                    own.keep([flag._replace(mrn=merger.renamed(flag.mrn))])
             # Whether a flag is inherited depends on the times of the original, the merge and the end.
             if flag.is_set or _FROM in flag.reason:
                 own.merge([flag._replace(mrn=merger.renamed(flag.mrn))])

@@ -47,7 +47,7 @@ class TombstoneEffects:
                 elif each.subject == "namesake":
                     self._relations.restore_match(each.did, parse_did(each.numbers[0]))
                 elif each is history[-1] and each.subject in ("protection", "release"):
-                    self._protections.merge(map(_as_flag, history))
+                    self._protections.restore([*map(_as_flag, history)])
                 elif each is history[-1] and each.subject in ("objection", "withdrawal"):
                     self._objections.merge(_as_opt_outs(history, "objection"), _as_opt_outs(history, "withdrawal"))
             except RowDamagedError, DataKeyDamagedError:

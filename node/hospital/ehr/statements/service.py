@@ -277,13 +277,18 @@ class StatementService:
                 del steps[each]
                 if not self._depends_on_answer(each.statement):
                     self.files.remove(each)
+            spelling = self._store.stored_spelling(mrn)
+            # A flag that has paused her, as each did in release 0.15.0, goes on until its answer.
+            stays_paused = any(isinstance(each.statement, Protection) for each in steps) and any(
+                (task.source, task.step) == (PAUSE, "paused") for task in self._opt_outs.tasks.waiting_of([spelling])
+            )
             pause = PrivacyChoice(
                 source=PAUSE,
                 reading="task" if steps else "ended",
                 terms="".join(_digest(each.statement) for each in [*steps][-1:]),
-                has_unknown_subject=strictest(steps.values()) == "in doubt",
+                has_unknown_subject=strictest(steps.values()) == "in doubt" and not stays_paused,
             )
-            self._opt_outs.tasks.record(self._store.stored_spelling(mrn), [pause])
+            self._opt_outs.tasks.record(spelling, [pause])
 
     def find_paused(self) -> list[str]:
         """Return the MRNs under which a file's restriction waits. This blocks."""

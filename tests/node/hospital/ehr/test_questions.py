@@ -6,12 +6,15 @@ Ada has an allergy and a diagnosis at north, and is admitted at south.
 import pytest
 
 from caretrace.keys.did import encode_did
-from node.formats.fhir.privacy_choices import ConSegment, choice_in_con_segment
+from node.formats.fhir.privacy_choices import ConSegment, PrivacyChoice, choice_in_con_segment
 from node.hospital.ehr.identity import discovery, matched_charts
-from node.hospital.ehr.statements.model import SharingChoice, Source
+from node.hospital.ehr.statements.model import Protection, SharingChoice, Source
 from node.hospital.ehr.statements.service import Subject
 from node.hospital.people.code_answers import _ANSWERS, StoredAnswer, forms_of
+from node.hospital.people.partial_refusals import PAUSE
 from node.hospital.people.protections import ProtectionFlag
+from node.hospital.people.tombstone import Tombstone
+from node.hospital.people.tombstone_effects import TombstoneEffects
 from node.hospital.vault.table_rules import ONLY
 from node.settings.config import EhrSettings
 from tests.support.mock_ehr import opt_out
@@ -153,6 +156,39 @@ async def test_a_flag_of_the_previous_release_protects_until_its_answer_which_gi
 
 
 @in_region
+async def test_a_flag_that_only_the_other_members_bring_back_protects_until_its_answer(north):
+    start(north)
+    await state(north, "ARV|1|A|DEM", "102")
+    assert policy_of(north, "102") == "open"
+    lost = [
+        Tombstone("protection", 1, b"", (f"{north.system}|{mrn}",), mark)
+        for mrn, mark in (("103", "ARV LOC"), ("104", "ARV DEM"))
+    ]
+
+    TombstoneEffects(north.node.data_keys, north.node.mrn_index).apply(lost)
+
+    assert [policy_of(north, each) for each in ("102", "103", "104")] == ["open", "emergency", "open"]
+    start(north)
+    assert policy_of(north, "103") == "emergency"
+    await north.answer("ARV-3 LOC", "unrelated")
+    assert policy_of(north, "103") == "open"
+
+
+@in_region
+async def test_a_files_flag_that_has_paused_her_before_the_upgrade_goes_on(north, south):
+    await admit(north, south)
+    mrn = f"{north.system}|101"
+    await north.node.ehr.statements.take(Source("file", is_foreign=True), Subject([mrn]), [Protection("ARV LOC", True)])
+    assert await read_at(south) == ALLERGIES
+    north.node.ehr.index.store.opt_outs.tasks.record(mrn, [PrivacyChoice(source=PAUSE, reading="task")])
+
+    start(north)
+    await north.region.settle()
+
+    assert (await read_at(south), await kinds_of_tasks(north)) == (NOTHING, ["file_refusal"])
+
+
+@in_region
 async def test_no_answer_opens_a_flag_that_the_desk_has_kept_but_the_ehr_ends_it(north):
     start(north)
     for mrn in ("102", "103"):
@@ -244,6 +280,19 @@ async def test_only_the_answer_desk_makes_tasks_and_its_decisions_outlast_the_ne
 
     assert [policy_of(north, each) for each in ("102", "103", "104")] == ["open", "closed", "closed"]
     assert await north.tasks() == []
+
+
+@in_region
+async def test_a_decision_of_the_desk_outlasts_the_repeat_of_an_answered_form_but_not_a_new_one(north):
+    start(north)
+    await state(north, con("F17", "R") + "||20200101", "102")
+    await north.answer("F17", "desk")
+    await north.decide("refusal", "done")
+    await north.answer("F17", "opt-in")
+
+    for day, policy in (("20200101", "open"), ("20210101", "closed")):
+        await state(north, f"{con('F17', 'R')}||{day}", "102")
+        assert (policy_of(north, "102"), await north.tasks()) == (policy, [])
 
 
 @in_region
