@@ -95,6 +95,15 @@ async def test_a_patients_short_did_is_completed_for_a_practitioner_and_not_for_
     assert found == [[did], []]
 
 
+async def test_a_pruned_node_answers_alike_for_a_stranger_and_for_nobody(ward: Ward) -> None:
+    ward.services.ledger.history_from = 2
+    stranger, nobody = (f"/v1/resolve/{shorten_did(encode_did(each.key))}" for each in (PIA, Actor("nobody")))
+
+    answers = [await ward.ask(PAT, stranger), await ward.ask(PAT, nobody), await ward.ask(BEN, stranger)]
+
+    assert [each.status_code for each in answers] == [503, 503, 200]
+
+
 async def test_an_emergency_about_some_records_tells_of_no_others(ward: Ward) -> None:
     ward.chain.do("access.emergency", OpenEmergency(PIA.key, "OVRER", ("laboratory",), JUSTIFICATION), [DORA], "east")
 
