@@ -11,6 +11,7 @@ from pathlib import Path
 import node.formats.conversion.hl7_messages
 import node.formats.dicom  # noqa: F401
 from caretrace.answers.checks import DiagnosticFinding
+from caretrace.paths import rglob
 from node.conditions import report_finding
 
 _PACKAGES = ("caretrace", "cli", "consensus", "node", "storage")
@@ -31,7 +32,7 @@ class ProgramFiles:
             )
 
     def _sizes_and_times(self) -> dict[Path, tuple[int, int]]:
-        found = {path: path.stat() for package in _PACKAGES for path in (self._folder / package).rglob("*.py")}
+        found = {path: path.stat() for package in _PACKAGES for path in rglob(self._folder / package, "*.py")}
         return {path: (each.st_size, each.st_mtime_ns) for path, each in found.items()}
 
 
