@@ -6,6 +6,7 @@ Every third patient comes through the emergency department, whose application se
 import time
 from itertools import product
 
+from tests.support.clinical_files import hl7_message
 from tests.support.mock_ehr import SYSTEM
 
 SETTINGS = f"""
@@ -58,6 +59,7 @@ CASES = [
     ([form("001", "R", "20200101")], [form("001", "A", "20210101")], "nothing"),
     ([protection("Y")], [protection("N")], "nothing"),
 ]
+_WARDS = (("W3", "CAR"), ("4N", "PSY"))
 _SYLLABLES = [*map("".join, product("bdfgklmnprstvz", "aeiou"))]
 
 
@@ -92,6 +94,21 @@ def messages_of(number, now_s, results=1):
 
 def invent_week(admissions, now_s, results=1):
     return (message for number in range(admissions) for message in messages_of(number, now_s, results))
+
+
+def stay_on_two_wards(now_s):
+    """Pia declines one of the unnamed forms, and moves from cardiology to psychiatry. Each ward has one result."""
+    cardiology, psychiatry = (f"PV1|1|I|{ward}{'|' * 7}{service}{'|' * 9}V" for ward, service in _WARDS)
+    stated = [
+        ("ADT^A01", cardiology, *PAPERS, form("F17", "R"), "AL1|1|DA|^Heparin"),
+        ("ORU^R01", cardiology, "OBR|1||P1|Heart|||{time}", "OBX|1|ST|TN^Troponin||high||||||F"),
+        ("ADT^A02", psychiatry),
+        ("ORU^R01", psychiatry, "OBR|1||P2|Thyroid|||{time}", "OBX|1|ST|TSH^TSH||high||||||F"),
+        ("ADT^A03", psychiatry, "AL1|1|DA|^Heparin"),
+    ]
+    for place, (kind, *segments) in enumerate(stated):
+        sent = time.strftime("%Y%m%d%H%M%S+0000", time.gmtime(now_s - 7200 + 600 * place))
+        yield hl7_message(kind, f"EVN||{sent}", *(each.format(time=sent) for each in segments), sent=sent)
 
 
 def complete(settings):

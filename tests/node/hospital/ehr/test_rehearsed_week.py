@@ -11,7 +11,8 @@ from node.formats.fhir.consent_forms import STEPS, strictest
 from node.hospital.ehr.rehearsal.sightings import WAITS
 from node.settings.home import Home, load_config
 from tests.support.converting_town import converting_town
-from tests.support.invented_week import CASES, MEANINGS, SETTINGS, complete, invent_week, mrn_of
+from tests.support.fhir_gateways import PIA
+from tests.support.invented_week import CASES, MEANINGS, SETTINGS, complete, invent_week, mrn_of, stay_on_two_wards
 from tests.support.mock_ehr import SYSTEM
 from tests.support.program import caretrace
 
@@ -94,13 +95,16 @@ async def test_the_officer_gets_the_rehearsals_questions_and_her_answers_need_no
     (tmp_path / "home/config.toml").write_text(SETTINGS + 'sender_encodings = { ED = "windows-1252" }')
     async with converting_town(tmp_path) as town:
         town.town.vote_for_treatments()
-        week = [*invent_week(admissions, town.chain.wall_ms() / 1000)]
+        town.exclude(tags=await town.north.label_tags.for_record(PIA.key, ("PSY",)))
+        now_s = town.chain.wall_ms() / 1000
+        week = [*invent_week(admissions, now_s), *stay_on_two_wards(now_s)]
         (tmp_path / "week.hl7").write_bytes(b"".join(week))
         await start_with_the_settings(town, tmp_path)
         ehr = town.north.ehr
         for message in week:
             await ehr.admissions.handle_message(message)
         await town.town.settle()
+        await town.settle()
 
         asked = (await ehr.questions.show()).questions
         assert sorted(each.code for each in asked) == sorted(MEANINGS.keys() - {"ED", "LOC774"})
@@ -111,8 +115,13 @@ async def test_the_officer_gets_the_rehearsals_questions_and_her_answers_need_no
             answer = MEANINGS[each.code]
             await ehr.questions.answer(await ehr.questions.check(each.question, answer), answer, "Olga Lind")
 
+        shared = (["Troponin"], ["Heparin"])
         wanted = [CASES[number % len(CASES)][2] for number in range(admissions)]
         assert [step_at_the_node(town, number) for number in range(admissions)] == wanted
         assert ((await ehr.worklist.show_tasks()).total, ehr.questions.open_count) == (0, 0)
+        await town.town.settle()
+        assert (await town.search("Observation"), await town.search("AllergyIntolerance")) == shared
+
         await start_with_the_settings(town, tmp_path)
         assert [step_at_the_node(town, number) for number in range(admissions)] == wanted
+        assert (await town.search("Observation"), await town.search("AllergyIntolerance")) == shared
