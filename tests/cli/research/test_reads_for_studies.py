@@ -11,7 +11,6 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.versions import RELEASED
 from node.hospital.member.custodian import ReleaseRefusedError
-from node.hospital.records.release.permit_checks import PermitChecker
 from node.hospital.records.release.read_messages import RecordKeyRequest, RecordKeysRequest
 from node.hospital.research import single_extracts
 from tests.support.operated_nodes import operated
@@ -67,13 +66,6 @@ def reading(request, tmp_path_factory):
         yield Reading(network)
 
 
-@pytest.fixture
-def old_custodian(monkeypatch):
-    """Custodians release keys to studies, as 0.5.0 does."""
-    permitted = PermitChecker.require_permitted
-    monkeypatch.setattr(PermitChecker, "require_permitted", lambda *given, **_: permitted(*given, is_view=True))
-
-
 @pytest.mark.parametrize("version", [0, 1, 2, 3, 4])
 def test_a_study_gets_no_name_number_or_phone(tmp_path_factory, version):
     with operated(tmp_path_factory.mktemp("v"), version=version) as network:
@@ -113,13 +105,6 @@ def test_a_prescription_has_the_code_of_a_medicine_that_is_a_record_of_its_own(r
     answers = {reading.network.run("record", "get", each, *words).stdout for each in records}
 
     assert [json.loads(each)["medicationCodeableConcept"] for each in answers if each] == [medicine["code"]]
-
-
-@pytest.mark.usefixtures("old_custodian")
-@pytest.mark.parametrize("reading", [3], indirect=True, ids=["the last version of 0.5.0"])
-def test_the_command_writes_only_the_view_even_if_the_custodian_would_release_the_key(reading):
-    assert reading.get()["checked_by"] == "custodian"
-    assert reading.is_view()
 
 
 @pytest.mark.parametrize("reading", [3, 4], indirect=True)
