@@ -64,7 +64,8 @@ async def readable_types(town, records):
 
 
 async def test_an_exclusion_covers_a_letter_whose_type_is_only_a_code(town):
-    records = await store_letters(town, CLOSED + READABLE)
+    # In this order, because a new letter takes the labels of a stored one that resembles it.
+    records = await store_letters(town, READABLE + CLOSED)
 
     async with town.reading_at_north():
         assert await readable_types(town, records) == READABLE
