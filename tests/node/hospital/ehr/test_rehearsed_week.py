@@ -95,6 +95,7 @@ async def test_the_officer_gets_the_rehearsals_questions_and_her_answers_need_no
     (tmp_path / "home/config.toml").write_text(SETTINGS + 'sender_encodings = { ED = "windows-1252" }')
     async with converting_town(tmp_path) as town:
         town.town.vote_for_treatments()
+        town.town.gateway.provider.now_s = lambda: town.chain.wall_ms() / 1000  # The week's blocks move the clock.
         town.exclude(tags=await town.north.label_tags.for_record(PIA.key, ("PSY",)))
         now_s = town.chain.wall_ms() / 1000
         week = [*invent_week(admissions, now_s), *stay_on_two_wards(now_s)]
